@@ -1,5 +1,5 @@
 //! Work on the database file: commits, snapshots, compactions, defragmentations, and room in the quota. Each module below
-//! knows when its work is due, and [`jobs`] starts it.
+//! knows when its work is due, and [`jobs`] chooses among them.
 //!
 //! Invariants:
 //! - A received database replaces the current one only after its snapshot is recorded in the log, by one rename.
@@ -12,6 +12,7 @@ mod jobs;
 mod quota;
 mod snapshots;
 
+use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -33,10 +34,11 @@ use self::snapshots::Snapshots;
 pub(crate) use self::snapshots::{Taken, snapshot_of};
 use crate::config::Config;
 use crate::error::Fatal;
-use crate::io::{DatabaseReport, JobKind, JobResult, Outbox, Output, SpaceEvent};
-use crate::log::BlockReport;
+use crate::io::{DatabaseReport, Job, JobResult, Outbox, Output, SpaceEvent};
 use crate::node::Node;
-use crate::space::{Source, Space};
+use crate::observer::{Work, observe};
+use crate::pace::LogDisk;
+use crate::space::{File, Source};
 use crate::writer::index_of;
 
 pub(crate) struct Database<D: Disk> {
@@ -47,23 +49,14 @@ pub(crate) struct Database<D: Disk> {
     generation: u64,
     /// The index of a received database that is being read.
     loading: Option<u64>,
-    /// Some followers need entries from the disk.
-    pub serves_followers: bool,
+    /// Jobs that nothing holds back.
+    requested_jobs: VecDeque<Job<D>>,
+    pub log_disk: LogDisk,
     pub commits: Commits,
     pub snapshots: Snapshots,
     compaction: Compaction,
-    defragmentation: Defragmentation,
-    pub space: Space,
+    pub defragmentation: Defragmentation,
     pub quota: Quota,
-}
-
-/// What a finished job means for other parts.
-pub(crate) enum Finished {
-    Commit(Option<Taken>),
-    /// The state was replaced by the snapshot with this index.
-    Load(u64),
-    LogBlock(BlockReport),
-    Nothing,
 }
 
 impl<D: Disk> Database<D> {
@@ -83,25 +76,21 @@ impl<D: Disk> Database<D> {
             snapshotter,
             generation: 0,
             loading: None,
-            serves_followers: false,
+            requested_jobs: VecDeque::new(),
+            log_disk: LogDisk::default(),
             snapshots: Snapshots::after(snapshot_index),
             compaction: Compaction::default(),
             defragmentation: Defragmentation::default(),
-            space: Space::default(),
             quota: Quota::new(committed),
         }
     }
 
-    pub fn tick(&mut self, node: &Node<D>, state: &mut StateMachine<D>, out: &mut Outbox<D>, now: Uptime) {
-        self.space.start_interval();
-        self.measure_space(state, out);
+    pub fn tick(&mut self, node: &Node<D>, state: &StateMachine<D>, out: &mut Outbox<D>, now: Uptime) {
+        self.quota.space.start_interval();
+        self.quota.is_measurement_due = true;
         self.manage_space(node, state, out, now);
-        if self
-            .compaction
-            .refill(&self.config, self.is_short_of_room(state), state, now)
-        {
-            self.start_compaction_step(state, out);
-        }
+        let is_short_of_room = self.quota.space.is_short(&File::of(state));
+        self.compaction.refill(&self.config, is_short_of_room, state, now);
     }
 
     /// Follows up on an applied entry.
@@ -109,22 +98,22 @@ impl<D: Disk> Database<D> {
         &mut self,
         action: &Action,
         node: &Node<D>,
-        state: &mut StateMachine<D>,
+        state: &StateMachine<D>,
         out: &mut Outbox<D>,
         now: Uptime,
     ) {
         match action {
             Action::BeyondQuota { cost_bytes } => {
                 let step = self
+                    .quota
                     .space
                     .judge_overdraft(&self.facts(node, state), Some(*cost_bytes), now);
                 return self.take_steps(step, node, state, out, now);
             }
             Action::CompactionScheduled { is_physical, .. } => {
                 self.compaction.is_physical |= is_physical;
-                self.space
-                    .expect_change(state.reader().totals(KeyRange::From(b"")).history_bytes());
-                return self.start_compaction_step(state, out);
+                let records = state.reader().totals(KeyRange::From(b""));
+                return self.quota.space.expect_change(records.history_bytes());
             }
             Action::ClusterVersionChanged { from, to } => {
                 self.snapshots.is_forced |= from.as_ref().is_some_and(|from| to < from)
@@ -135,21 +124,32 @@ impl<D: Disk> Database<D> {
         self.commits.has_cluster_change = true;
     }
 
+    /// Returns the index of a received snapshot if it has replaced the state.
     pub fn finish(
         &mut self,
         report: DatabaseReport<D>,
-        node: &Node<D>,
+        node: &mut Node<D>,
         state: &mut StateMachine<D>,
         out: &mut Outbox<D>,
         now: Uptime,
-    ) -> Result<Finished, Fatal> {
+    ) -> Result<Option<u64>, Fatal> {
         let is_current = report.generation == self.generation || mutant::planted(Bug::AcceptCommitOfReplacedDatabase);
         match report.result {
             JobResult::Defragmented(result) => {
                 state.backend_mut().refresh()?;
-                self.defragment_step_done(result, node, state, out, now);
+                let has_succeeded = result.is_ok();
+                if let Some(report) = self.defragmentation.finish_step(result) {
+                    self.quota.space.pages.ended(state.backend().size(), has_succeeded, now);
+                    self.quota.space.expect_change(0);
+                    out.push(report);
+                }
             }
-            JobResult::LogBlock(report) => return Ok(Finished::LogBlock(report)),
+            JobResult::LogBlock(report) => {
+                self.log_disk.finish_read(now);
+                let failure = node.storage_mut().finish_reading(report).err();
+                out.outputs.extend(failure.map(Output::EntriesUnavailable));
+                node.send_entries()?;
+            }
             JobResult::RefusalsStored(Err(error)) => {
                 out.push(Output::Space(SpaceEvent::RefusalsFileFailed(error.to_string())))
             }
@@ -157,14 +157,14 @@ impl<D: Disk> Database<D> {
             JobResult::Committed(committed) => {
                 state.finish(committed);
                 self.commits.finish(now);
-                return Ok(Finished::Commit(self.commit_done(state, out)));
+                self.quota.is_measurement_due = true;
             }
             JobResult::Measured(free) => {
-                self.space.measured(free);
+                self.quota.space.measured(free);
                 self.manage_space(node, state, out, now);
             }
             JobResult::Cut(cut) => {
-                self.space.cut_chosen(cut);
+                self.quota.space.cut_chosen(cut);
                 self.manage_space(node, state, out, now);
             }
             JobResult::Loaded(loaded) => return self.restore(*loaded, state),
@@ -172,17 +172,20 @@ impl<D: Disk> Database<D> {
                 self.commits.surviving_bytes += result.surviving_bytes as u64;
                 let finished = self.compaction.finish_step(*result, &self.config, state);
                 self.commits.finished_compactions.extend(finished);
-                self.start_compaction_step(state, out);
             }
             JobResult::Compacted(None) | JobResult::RefusalsStored(Ok(())) => {}
         }
-        Ok(Finished::Nothing)
+        Ok(None)
     }
 
-    /// The database is durable as of the last commit.
-    fn commit_done(&mut self, state: &StateMachine<D>, out: &mut Outbox<D>) -> Option<Taken> {
-        out.outputs
-            .extend(self.commits.compactions.drain(..).map(Output::Compacted));
+    /// Reports what the last commit has made durable, unless it is still running. Returns its snapshot, if any.
+    pub fn take_durable(&mut self, state: &StateMachine<D>, out: &mut Outbox<D>) -> Option<Taken> {
+        if state.backend().is_committing() || self.is_loading() {
+            return None;
+        }
+        while let Some(revision) = self.commits.compactions.pop_front() {
+            out.push(Output::Compacted(revision));
+        }
         let taken = self.snapshots.finish()?;
         if taken.is_for_client {
             out.push(Output::SnapshotTaken(state.snapshot()));
@@ -214,7 +217,7 @@ impl<D: Disk> Database<D> {
     }
 
     /// Starts loading the database of a received snapshot, which is recorded in the log by now.
-    pub fn load(&mut self, snapshot: &Snapshot, state: &StateMachine<D>, out: &mut Outbox<D>) -> Result<(), Fatal> {
+    pub fn load(&mut self, snapshot: &Snapshot, state: &StateMachine<D>) -> Result<(), Fatal> {
         let (received, path) = (
             self.snapshotter.database_path(index_of(snapshot)),
             self.config.database(),
@@ -225,31 +228,29 @@ impl<D: Disk> Database<D> {
             .map_err(Fatal::io("renaming", &received))?;
         self.generation += 1;
         self.loading = Some(index_of(snapshot));
-        let job = JobKind::Load {
-            job: Box::new(state.load(self.disk.clone(), &path)),
-            disk: self.disk.clone(),
-            directory: self.snapshotter.dir().to_owned(),
-            path,
-            observer: self.config.observer.clone(),
-        };
-        self.start(job, out);
+
+        let (job, observer) = (state.load(self.disk.clone(), &path), self.config.observer.clone());
+        let (disk, directory) = (self.disk.clone(), self.snapshotter.dir().to_owned());
+        self.requested_jobs.push_back(Box::new(move || {
+            // This makes the rename durable.
+            disk.sync_dir(&directory).map_err(Fatal::io("syncing", &directory))?;
+            let loaded = observe(observer.as_deref(), Work::Restore, || job.run());
+            Ok(JobResult::Loaded(Box::new(loaded.map_err(Fatal::database(&path))?)))
+        }));
         Ok(())
     }
 
     /// Replaces the state by the database that was loaded.
-    fn restore(&mut self, loaded: LoadedDatabase<D>, state: &mut StateMachine<D>) -> Result<Finished, Fatal> {
+    fn restore(&mut self, loaded: LoadedDatabase<D>, state: &mut StateMachine<D>) -> Result<Option<u64>, Fatal> {
         let Some(index) = self.loading.take() else {
-            return Ok(Finished::Nothing);
+            return Ok(None);
         };
         let (path, applied) = (self.config.database(), loaded.applied().index);
         if applied != index {
             return Err(Fatal::ReceivedDatabase { path, applied, index });
         }
 
-        state.restore(loaded).map_err(|source| Fatal::Database {
-            path,
-            source: source.into(),
-        })?;
+        state.restore(loaded).map_err(Fatal::database(&path))?;
         if mutant::planted(Bug::DeleteIncomingSnapshot) {
             self.snapshotter.remove_leftovers(index)?;
         }
@@ -257,20 +258,13 @@ impl<D: Disk> Database<D> {
         self.snapshotter.remove_databases_before(index)?;
 
         self.commits.forget_file();
-        self.space.forget_file();
+        self.quota.space.forget_file();
         self.snapshots.forget_file(index);
-        Ok(Finished::Load(index))
+        Ok(Some(index))
     }
 
     /// Whether a received database has replaced the file, and is not in use yet.
     pub fn is_loading(&self) -> bool {
         self.loading.is_some()
-    }
-
-    /// Whether the pages that compactions free are not all free yet.
-    fn is_compacting(&self, state: &StateMachine<D>) -> bool {
-        state.store().is_compacting()
-            || !self.commits.finished_compactions.is_empty()
-            || !self.commits.compactions.is_empty()
     }
 }

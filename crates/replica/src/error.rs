@@ -193,6 +193,14 @@ impl Fatal {
         }
     }
 
+    pub(crate) fn database(path: &Path) -> impl FnOnce(state_machine::OpenError) -> Fatal {
+        let path = path.to_owned();
+        move |source| Fatal::Database {
+            path,
+            source: source.into(),
+        }
+    }
+
     pub(crate) fn io(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Fatal {
         let path = path.to_owned();
         move |source| Fatal::Io { doing, path, source }

@@ -2,7 +2,6 @@
 //! write-ahead log ([`catch_up`]), and snapshots ([`transfers`]).
 
 mod catch_up;
-mod rest;
 mod retention;
 mod transfers;
 
@@ -16,7 +15,6 @@ use raft::tracker::ProgressState;
 use raft::{SnapshotStatus, StorageError};
 use state_machine::{StateMachine, Uptime};
 
-use self::catch_up::LogReads;
 use self::transfers::Transfers;
 use crate::config::Config;
 use crate::error::Fatal;
@@ -33,7 +31,6 @@ pub(crate) struct Followers {
     pub announcements: BTreeMap<u64, Announcement>,
     /// For each follower, the size of the entries that its next snapshot replaces.
     replaced_bytes: BTreeMap<u64, u64>,
-    reads: LogReads,
     /// The applied index at the last compaction of the log in memory.
     pub memory_index: u64,
 }

@@ -3,21 +3,18 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use disk::Disk;
-use parking_lot::Mutex;
 use proto::etcdserverpb::InternalRaftRequest;
 use proto::raftpb::{ConfChange, Message};
-use state_machine::machine::{LoadJob, LoadedDatabase};
+use state_machine::machine::LoadedDatabase;
 use state_machine::membership::Member;
-use state_machine::mvcc::{CompactJob, CompactResult, Cut, KvReader};
+use state_machine::mvcc::{CompactResult, Cut};
 use state_machine::{Error, FileView, FreeSpace, Response, Uptime, backend};
 
 use crate::error::Fatal;
-use crate::log::{BlockJob, BlockReport};
-use crate::observer::{Observer, Work};
+use crate::log::BlockReport;
 use crate::writer::{PersistJob, PersistReport};
 
 /// A client's request for the log.
@@ -187,39 +184,16 @@ pub enum SpaceEvent {
 pub struct DatabaseJob<D: Disk> {
     /// Results for a database that a snapshot has replaced since are ignored.
     pub(crate) generation: u64,
-    pub(crate) kind: JobKind<D>,
+    pub(crate) is_commit: bool,
+    pub(crate) work: Job<D>,
 }
 
-pub(crate) enum JobKind<D: Disk> {
-    Commit(backend::CommitJob<D>),
-    Load {
-        job: Box<LoadJob<D>>,
-        disk: D,
-        /// Synced first, because the database has just got its name there.
-        directory: PathBuf,
-        path: PathBuf,
-        observer: Option<Arc<dyn Observer>>,
-    },
-    /// One step, which only reads.
-    Compact {
-        job: Mutex<Option<CompactJob<D>>>,
-        observer: Option<Arc<dyn Observer>>,
-    },
-    /// One step; returns whether it was the last.
-    Defragment(Box<dyn Fn() -> Result<bool, String> + Send>),
-    MeasureSpace(Arc<state_machine::File<D>>),
-    /// Chooses a compaction that keeps this many bytes.
-    Cut(KvReader<D>, u64),
-    /// Replaces the file of refused prefixes with this content.
-    StoreRefusals(D, PathBuf, Vec<u8>),
-    /// Reads old entries of the log.
-    LogBlock(BlockJob),
-}
+pub(crate) type Job<D> = Box<dyn Fn() -> Result<JobResult<D>, Fatal> + Send>;
 
 impl<D: Disk> DatabaseJob<D> {
     /// Whether it writes applied entries.
     pub fn is_commit(&self) -> bool {
-        matches!(self.kind, JobKind::Commit(_))
+        self.is_commit
     }
 
     /// Runs the job and syncs the file.
@@ -227,68 +201,14 @@ impl<D: Disk> DatabaseJob<D> {
     /// # Errors
     /// The member must stop, unless [`Fatal::is_no_space`]: then run the job again once there is space.
     pub fn run(&self) -> Result<DatabaseReport<D>, Fatal> {
-        let result = match &self.kind {
-            JobKind::Commit(job) => JobResult::Committed(job.run()?),
-            JobKind::Load {
-                job,
-                disk,
-                directory,
-                path,
-                observer,
-            } => {
-                // This makes the rename durable by which the received database has replaced the old one.
-                disk.sync_dir(directory).map_err(Fatal::io("syncing", directory))?;
-
-                if let Some(observer) = observer {
-                    observer.started(Work::Restore);
-                }
-                let loaded = job.run();
-                if let Some(observer) = observer {
-                    observer.finished(Work::Restore);
-                }
-
-                let source = |source| Fatal::Database {
-                    path: path.clone(),
-                    source: Box::new(source),
-                };
-                JobResult::Loaded(Box::new(loaded.map_err(source)?))
-            }
-            JobKind::Compact { job, observer } => {
-                observer.iter().for_each(|observer| observer.started(Work::Compact));
-                // Running consumes the job, so a second call has no result.
-                let job = job.lock().take();
-                let result = job.map(CompactJob::run).transpose();
-                observer.iter().for_each(|observer| observer.finished(Work::Compact));
-                JobResult::Compacted(result?.map(Box::new))
-            }
-            // A failed step is not fatal, because it leaves the file unchanged. If the file is damaged, the next tick
-            // stops the member.
-            JobKind::Defragment(step) => JobResult::Defragmented(step()),
-            JobKind::MeasureSpace(file) => JobResult::Measured(file.free_space()),
-            JobKind::Cut(reader, kept_bytes) => JobResult::Cut(reader.cut(*kept_bytes)),
-            JobKind::StoreRefusals(disk, path, content) => JobResult::RefusalsStored(disk.replace_file(path, content)),
-            JobKind::LogBlock(job) => JobResult::LogBlock(job()),
-        };
-
-        Ok(DatabaseReport {
-            generation: self.generation,
-            result,
-        })
+        let (generation, result) = (self.generation, (self.work)()?);
+        Ok(DatabaseReport { generation, result })
     }
 }
 
 impl<D: Disk> fmt::Debug for DatabaseJob<D> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self.kind {
-            JobKind::Commit(_) => "Commit",
-            JobKind::Load { .. } => "Load",
-            JobKind::Compact { .. } => "Compact",
-            JobKind::Defragment(_) => "Defragment",
-            JobKind::MeasureSpace(_) => "MeasureSpace",
-            JobKind::Cut(..) => "Cut",
-            JobKind::StoreRefusals(..) => "StoreRefusals",
-            JobKind::LogBlock(_) => "LogBlock",
-        })
+        f.write_str(if self.is_commit { "Commit" } else { "DatabaseJob" })
     }
 }
 
@@ -311,9 +231,7 @@ pub(crate) enum JobResult<D: Disk> {
 
 impl<D: Disk> fmt::Debug for DatabaseReport<D> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("DatabaseReport")
-            .field("generation", &self.generation)
-            .finish_non_exhaustive()
+        f.write_str("DatabaseReport")
     }
 }
 

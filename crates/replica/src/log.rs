@@ -46,6 +46,13 @@ struct Block {
     _charge: Charge,
 }
 
+/// What followers need from the disk.
+pub(crate) struct Demand {
+    pub needs_disk: bool,
+    /// The block to read next, unless one is being read.
+    pub block: Option<MissingBlock>,
+}
+
 pub struct MissingBlock {
     span: Span,
     indexes: RangeInclusive<u64>,
@@ -56,9 +63,6 @@ impl MissingBlock {
         self.span.bytes()
     }
 }
-
-/// Reads a block.
-pub type BlockJob = Box<dyn Fn() -> BlockReport + Send>;
 
 pub struct BlockReport {
     indexes: RangeInclusive<u64>,
@@ -176,7 +180,7 @@ impl<D: Disk> Log<D> {
         (self.first_index()..=self.recent_base()).contains(&index) && !self.blocks.iter().any(has_it)
     }
 
-    pub fn start_reading(&mut self, MissingBlock { span, indexes }: MissingBlock) -> BlockJob {
+    pub fn start_reading(&mut self, MissingBlock { span, indexes }: MissingBlock) -> impl Fn() -> BlockReport + use<D> {
         self.blocks.push(Block {
             indexes: indexes.clone(),
             entries: Vec::new(),
@@ -184,7 +188,7 @@ impl<D: Disk> Log<D> {
         });
 
         let (disk, dir) = (self.disk.clone(), self.wal_dir.clone());
-        Box::new(move || {
+        move || {
             let read = span.read(&disk, &dir, *indexes.end());
             let result = read.map_err(|error| error.to_string()).and_then(|mut entries| {
                 entries.retain(|entry| indexes.contains(&entry.index));
@@ -195,7 +199,7 @@ impl<D: Disk> Log<D> {
             });
             let indexes = indexes.clone();
             BlockReport { indexes, result }
-        })
+        }
     }
 
     /// # Errors

@@ -26,3 +26,10 @@ pub trait Observer: fmt::Debug + Send + Sync {
     /// This many leases have expired and are being revoked.
     fn leases_expired(&self, leases: usize);
 }
+
+pub(crate) fn observe<T>(observer: Option<&dyn Observer>, work: Work, run: impl FnOnce() -> T) -> T {
+    observer.inspect(|observer| observer.started(work));
+    let result = run();
+    observer.inspect(|observer| observer.finished(work));
+    result
+}

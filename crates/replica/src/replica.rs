@@ -28,7 +28,7 @@ use crate::duties::Duties;
 use crate::error::{Fatal, OpenError};
 use crate::followers::Followers;
 use crate::ids::RequestIds;
-use crate::io::{DatabaseJob, JobKind, Outbox, Output};
+use crate::io::{JobResult, Outbox, Output};
 use crate::leadership::Leadership;
 use crate::log::Log;
 use crate::node::Node;
@@ -170,13 +170,13 @@ impl<D: Disk> Replica<D> {
         if self.database.is_loading() {
             return Ok(());
         }
-        // The last input may have started a commit that no thread has taken yet.
+        // The last round may have started a commit that no thread has taken yet.
         for output in self.out.outputs.drain(..) {
-            if let Output::Database(DatabaseJob { kind, .. }) = output
-                && let JobKind::Commit(job) = kind
+            if let Output::Database(job) = output
+                && job.is_commit
+                && let JobResult::Committed(committed) = job.run().map_err(Fatal::at_close)?.result
             {
-                self.state
-                    .finish(job.run().map_err(|error| Fatal::from(error).at_close())?);
+                self.state.finish(committed);
             }
         }
         if self.state.backend().is_committing() {
@@ -198,6 +198,7 @@ impl<D: Disk> Replica<D> {
     /// Writes up to this cost fit for certain, and need no call of [`Replica::admit`].
     pub fn unchecked_bytes(&self) -> u64 {
         self.database
+            .quota
             .space
             .unchecked_bytes(self.state.backend().written_bytes())
     }
@@ -208,7 +209,7 @@ impl<D: Disk> Replica<D> {
             return Room::Available;
         }
         let (facts, unapplied_bytes) = (self.database.facts(&self.node, &self.state), self.unapplied_bytes());
-        self.database.space.admit(&facts, cost_bytes, unapplied_bytes)
+        self.database.quota.space.admit(&facts, cost_bytes, unapplied_bytes)
     }
 
     /// Whether new proposals should be refused: those that wait already use up their memory.

@@ -33,7 +33,6 @@ use self::facts::{NEAR_PERCENT, Usage};
 use self::floods::Floods;
 use self::overdraft::{Overdraft, Verdict};
 use self::pages::Pages;
-pub(crate) use self::pages::must_pause as must_pause_defragmentation;
 use self::refusals::Refusals;
 use self::resources::Keys;
 pub(crate) use self::resources::is_compacted_by_kubernetes;
@@ -333,7 +332,7 @@ impl Space {
         cost_bytes < usage.room()
             && !usage.is_short()
             && self.pages.can_make_room(facts, usage, cost_bytes)
-            && !must_pause_defragmentation(facts)
+            && !pages::must_pause(facts)
     }
 
     fn needs_cut(&self, facts: &Facts, usage: &Usage) -> bool {

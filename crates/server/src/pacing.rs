@@ -11,17 +11,7 @@
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use replica::budget;
-
-/// Work is measured in bytes. Cloud volumes count a separate write as one operation, and this much as well.
-const OPERATION: u64 = 256 << 10;
-/// Smaller windows would spend most of a slow disk's time on the journal commits of their syncs.
-const WINDOW_MIN: u64 = 2 * OPERATION;
-/// The limit of a disk can drop at any time, when its burst credits run out.
-const WINDOW_MAX: u64 = 64 * OPERATION;
-const ALLOWANCE_MIN: Duration = Duration::from_millis(10);
-/// The allowance doubles for each such amount of changes that wait for the next commit.
-const BACKLOG_STEP_BYTES: usize = 3 << 20;
+use replica::pace::{self, BACKLOG_STEP_BYTES, BURST_OPERATIONS, DELAY, DELAY_MAX, OPERATION_BYTES, SAVED_OPERATIONS};
 
 #[derive(Debug)]
 pub struct DiskPacer(Mutex<Window>);
@@ -48,8 +38,8 @@ impl DiskPacer {
     pub fn generous() -> DiskPacer {
         let now = Instant::now();
         DiskPacer(Mutex::new(Window {
-            size: WINDOW_MIN,
-            allowance: budget::DELAY_MAX,
+            size: SAVED_OPERATIONS * OPERATION_BYTES,
+            allowance: DELAY_MAX,
             can_wait: false,
             paused: Duration::ZERO,
             latency: None,
@@ -63,7 +53,7 @@ impl DiskPacer {
     /// Sets the allowance from the memory of the changes that wait for the next commit.
     pub fn set_backlog(&self, bytes: usize) {
         let factor = 2_u32.saturating_pow(u32::try_from(bytes / BACKLOG_STEP_BYTES).unwrap_or(u32::MAX));
-        self.0.lock().allowance = ALLOWANCE_MIN.saturating_mul(factor).min(budget::DELAY_MAX);
+        self.0.lock().allowance = DELAY.saturating_mul(factor).min(DELAY_MAX);
     }
 
     /// Lets the writer pause after each sync and read, as long as its backlog is small.
@@ -93,12 +83,12 @@ impl DiskPacer {
 
 impl Window {
     fn is_unhurried(&self) -> bool {
-        self.can_wait && self.allowance == ALLOWANCE_MIN
+        self.can_wait && self.allowance == DELAY
     }
 
     fn limit(&self) -> u64 {
         if self.is_unhurried() {
-            WINDOW_MIN.max(self.size / budget::SMALL_PIECES)
+            (self.size / u64::from(pace::SHARE)).max(SAVED_OPERATIONS * OPERATION_BYTES)
         } else {
             self.size
         }
@@ -106,7 +96,7 @@ impl Window {
 
     fn pause_after(&self, wait: Duration) -> Duration {
         if self.is_unhurried() {
-            budget::pause_after(wait)
+            pace::pause_after(wait)
         } else {
             Duration::ZERO
         }
@@ -114,14 +104,14 @@ impl Window {
 
     fn add(&mut self, offset: u64, len: u64) -> bool {
         let is_adjacent = self.unsynced > 0 && offset == self.next_offset;
-        self.unsynced += if is_adjacent { len } else { len.max(OPERATION) };
+        self.unsynced += if is_adjacent { len } else { len.max(OPERATION_BYTES) };
         self.next_offset = offset + len;
         self.unsynced >= self.limit()
     }
 
     fn adapt(&mut self, sync: Duration) {
         let work = std::mem::take(&mut self.unsynced);
-        if work <= OPERATION {
+        if work <= OPERATION_BYTES {
             // It rises slowly, because the sync may have waited for the log.
             self.latency = Some(self.latency.map_or(sync, |latency| sync.min(latency + latency / 8)));
             return;
@@ -134,7 +124,8 @@ impl Window {
         } else {
             fitting.min(2 * work).max(self.size)
         };
-        self.size = size.clamp(WINDOW_MIN, WINDOW_MAX);
+        // Smaller windows would spend most of a slow disk's time on the journal commits of their syncs.
+        self.size = size.clamp(SAVED_OPERATIONS * OPERATION_BYTES, BURST_OPERATIONS * OPERATION_BYTES);
     }
 }
 
@@ -158,7 +149,7 @@ impl disk::Pacer for DiskPacer {
         let mut window = self.0.lock();
         window.waits_since = Instant::now();
         if window.is_unhurried() {
-            (window.limit() / OPERATION) as usize
+            (window.limit() / OPERATION_BYTES) as usize
         } else {
             usize::MAX
         }
@@ -227,7 +218,7 @@ mod tests {
             (writes, pacer.0.lock().pause_after(2 * MS))
         };
         let (writes, pause) = pace(true, 0);
-        assert!(writes <= 16 && pause == 96 * MS, "{writes} writes, {pause:?}");
+        assert!(writes <= 16 && pause == 100 * MS, "{writes} writes, {pause:?}");
         assert_eq!(pace(false, 0), (64, Duration::ZERO));
         assert_eq!(pace(true, BACKLOG_STEP_BYTES), (64, Duration::ZERO));
     }

@@ -10,6 +10,7 @@
 //! - Changes of members, versions, alarms and users are committed after [`SHORT_INTERVAL`], for tools that read only
 //!   the file. Unlike in etcd, the response to a change of users does not wait for that commit.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,8 +43,8 @@ pub(crate) struct Commits {
     /// The size of the records among those that a compaction has deleted since the last commit.
     pub(super) surviving_bytes: u64,
     /// Compactions that are finished in memory, and those that the commit in progress makes durable.
-    pub(super) finished_compactions: Vec<i64>,
-    pub(super) compactions: Vec<i64>,
+    pub(super) finished_compactions: VecDeque<i64>,
+    pub(super) compactions: VecDeque<i64>,
     /// The commit in progress waits for its next sync. The previous one waited so many ticks for its last.
     wait: Wait,
     previous_wait: u64,
@@ -88,7 +89,7 @@ impl Commits {
 
     pub(super) fn start(&mut self, now: Uptime) {
         (self.started, self.has_cluster_change, self.surviving_bytes) = (now, false, 0);
-        self.compactions = std::mem::take(&mut self.finished_compactions);
+        self.compactions.append(&mut self.finished_compactions);
     }
 
     pub(super) fn finish(&mut self, now: Uptime) {
@@ -99,6 +100,11 @@ impl Commits {
     pub(super) fn forget_file(&mut self) {
         self.finish(self.finished);
         self.compactions.clear();
+    }
+
+    /// Whether the pages that compactions free are not all free yet.
+    pub(super) fn is_compacting<D: Disk>(&self, state: &StateMachine<D>) -> bool {
+        state.store().is_compacting() || !self.finished_compactions.is_empty() || !self.compactions.is_empty()
     }
 
     pub fn tick<D: Disk>(&mut self, state: &StateMachine<D>) {

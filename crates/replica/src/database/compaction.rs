@@ -4,7 +4,7 @@
 //! - A compaction starts when it is applied, as in etcd: clients defragment and compare hashes right after one. Near the
 //!   quota, it waits for a snapshot that is being sent, unless it is physical.
 //! - At most one step runs at a time, and none while a received database is loaded.
-//! - While entries are applied, a compaction reads no more than [`BUSY_BYTES_PER_SECOND`], unless the next one is
+//! - While entries are applied, a compaction reads no more than [`COMPACTION_BYTES_PER_SECOND`], unless the next one is
 //!   waiting already. It has no limit while the member is short of room.
 
 use disk::Disk;
@@ -12,9 +12,7 @@ use state_machine::mvcc::{CompactResult, CompactionStatus};
 use state_machine::{StateMachine, Uptime};
 
 use crate::config::Config;
-
-/// About a tenth of a core. A compaction reads every record, because members compare its hash.
-const BUSY_BYTES_PER_SECOND: f64 = 128e6;
+use crate::pace::COMPACTION_BYTES_PER_SECOND;
 
 #[derive(Debug, Default)]
 pub(super) struct Compaction {
@@ -30,13 +28,7 @@ pub(super) struct Compaction {
 
 impl Compaction {
     /// Runs on every tick.
-    pub fn refill<D: Disk>(
-        &mut self,
-        config: &Config,
-        is_short_of_room: bool,
-        state: &StateMachine<D>,
-        now: Uptime,
-    ) -> bool {
+    pub fn refill<D: Disk>(&mut self, config: &Config, is_short_of_room: bool, state: &StateMachine<D>, now: Uptime) {
         if is_short_of_room {
             (self.items, self.bytes) = (usize::MAX, usize::MAX);
         } else if now >= self.next_refill {
@@ -44,14 +36,11 @@ impl Compaction {
             // Ticks are usually longer than etcd's pause between batches.
             let batches = (tick.as_nanos() / pause.as_nanos().max(1)).max(1) as usize;
             let is_busy = applied > self.applied && !state.store().has_compaction_backlog();
-            let busy_bytes = (BUSY_BYTES_PER_SECOND * tick.max(pause).as_secs_f64()) as usize;
+            let busy_bytes = (COMPACTION_BYTES_PER_SECOND * tick.max(pause).as_secs_f64()) as usize;
             self.items = config.compaction_batch.saturating_mul(batches);
             self.bytes = if is_busy { busy_bytes } else { usize::MAX };
             (self.next_refill, self.applied) = (now + pause, applied);
-        } else {
-            return false;
         }
-        true
     }
 
     /// The keys or records that the next step may read.

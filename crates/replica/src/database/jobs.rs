@@ -1,198 +1,168 @@
-//! Starts the jobs for the database's thread.
+//! Chooses the jobs for the database's thread.
+//!
+//! Invariants:
+//! - At most one job of each kind waits for the thread, which takes them in order. So no kind starves another.
+//! - Nothing holds back a received database, a commit, or work that a write or a client waits for.
 
 use disk::Disk;
 use mutant::Bug;
 use mutant::failpoint::{self, Point};
 use parking_lot::Mutex;
+use state_machine::mvcc::CompactJob;
 use state_machine::{StateMachine, Uptime};
 
-use super::defragmentation::Stage;
-use super::{Database, Taken, snapshot_of};
-use crate::budget;
-use crate::io::{DatabaseJob, JobKind, Outbox, Output, SpaceEvent};
+use super::defragmentation::{Beside, Step};
+use super::{Database, snapshot_of};
+use crate::io::{DatabaseJob, Job, JobResult};
+use crate::log::Demand;
 use crate::node::Node;
-use crate::space::{Basis, File, must_pause_defragmentation};
+use crate::observer::{Work, observe};
+use crate::pace;
+use crate::space::{Basis, File};
 
 impl<D: Disk> Database<D> {
-    pub fn start(&self, kind: JobKind<D>, out: &mut Outbox<D>) {
-        let generation = self.generation;
-        out.push(Output::Database(DatabaseJob { generation, kind }));
-    }
-
-    /// Starts a commit if something waits for one, or if one is due. Returns a snapshot that needed none.
-    pub fn commit_if_due(
+    /// The next job that is due. Runs at the end of every round, until it returns `None`.
+    pub fn next_job(
         &mut self,
-        node: &Node<D>,
+        followers: &mut Demand,
+        node: &mut Node<D>,
         state: &mut StateMachine<D>,
-        out: &mut Outbox<D>,
         now: Uptime,
-    ) -> Option<Taken> {
-        // Commits run one at a time, and the database cannot commit a partly applied entry.
-        if self.is_loading() || state.backend().is_committing() || state.is_applying() {
-            return None;
-        }
-        let is_recorded = self.snapshots.is_record_due(&self.config, state.applied().index);
-        let needs_snapshot = is_recorded || self.snapshots.is_awaited();
-        // A defragmentation follows a commit, so that it reclaims what was deleted before the request.
-        let defragments = self.defragmentation.stage == Stage::AwaitingCommit;
-        if !needs_snapshot && !defragments && !self.commits.is_due(state, now) {
-            return None;
-        }
-
-        let skips_commit = mutant::planted(Bug::RecordSnapshotBeforeDatabaseCommit) && !self.snapshots.is_awaited();
-        if needs_snapshot {
-            self.snapshots.take(snapshot_of(node, state), is_recorded);
-        }
-        if is_recorded && skips_commit {
-            return self.snapshots.finish();
-        }
-        if defragments {
-            self.defragmentation.stage = Stage::Due;
-        }
-        self.commits.start(now);
-        match state.freeze() {
-            Some(job) => self.start(JobKind::Commit(job), out),
-            // Nothing has changed since the last commit.
-            None => return self.commit_done(state, out),
-        }
-        None
+    ) -> Option<DatabaseJob<D>> {
+        self.log_disk.is_needed = followers.needs_disk;
+        let was_committing = state.backend().is_committing();
+        let work = (self.requested_jobs.pop_front())
+            // It takes no time, and is possible only between two commits.
+            .or_else(|| self.measurement(state))
+            .or_else(|| self.commit(node, state, now))
+            .or_else(|| self.log_block(followers, node, state, now))
+            .or_else(|| self.compaction_step(state))
+            .or_else(|| self.defragmentation_step(state))?;
+        Some(DatabaseJob {
+            generation: self.generation,
+            is_commit: state.backend().is_committing() && !was_committing,
+            work,
+        })
     }
 
-    pub fn follow_commit(&mut self, state: &StateMachine<D>, out: &mut Outbox<D>) {
-        if self.defragmentation.stage == Stage::Due {
-            self.start_defragment_step(state, out);
+    fn measurement(&mut self, state: &StateMachine<D>) -> Option<Job<D>> {
+        if !std::mem::take(&mut self.quota.is_measurement_due) {
+            return None;
         }
-    }
-
-    /// Runs on every tick, and after every commit.
-    pub fn measure_space(&mut self, state: &StateMachine<D>, out: &mut Outbox<D>) {
         // During a commit, this member's own view of the file pins the pages that the commit frees.
         let committed_bytes = state.backend().committed_bytes().filter(|_| !self.is_loading());
-        let is_settled = !self.is_compacting(state);
+        let is_settled = !self.commits.is_compacting(state);
         let basis = committed_bytes.map(|committed_bytes| Basis {
             committed_bytes,
             is_settled,
         });
-        if self.space.starts_measuring(&File::of(state), basis) {
-            self.start(JobKind::MeasureSpace(state.backend().db().clone()), out);
+        let (starts, file) = (
+            self.quota.space.starts_measuring(&File::of(state), basis),
+            state.backend().db().clone(),
+        );
+        starts.then(|| Box::new(move || Ok(JobResult::Measured(file.free_space()))) as _)
+    }
+
+    fn commit(&mut self, node: &Node<D>, state: &mut StateMachine<D>, now: Uptime) -> Option<Job<D>> {
+        // Commits run one at a time, and the database cannot commit a partly applied entry.
+        if self.is_loading() || state.backend().is_committing() || state.is_applying() || self.snapshots.is_taken() {
+            return None;
         }
+        let is_recorded = self.snapshots.is_record_due(&self.config, state.applied().index);
+        let is_awaited = self.snapshots.is_awaited();
+        let defragments = self.defragmentation.follows_commit();
+        if !is_recorded && !is_awaited && !defragments && !self.commits.is_due(state, now) {
+            return None;
+        }
+
+        if is_recorded || is_awaited {
+            self.snapshots.take(snapshot_of(node, state), is_recorded);
+        }
+        if is_recorded && !is_awaited && mutant::planted(Bug::RecordSnapshotBeforeDatabaseCommit) {
+            return None;
+        }
+        if defragments {
+            let store = state.store();
+            self.quota
+                .space
+                .pages
+                .started(store.compact_revision(), store.is_compacting());
+            self.claim_pages_from_watchers(state);
+        }
+        self.commits.start(now);
+        // There is no job if nothing has changed since the last commit.
+        let job = state.freeze()?;
+        Some(Box::new(move || Ok(JobResult::Committed(job.run()?))))
+    }
+
+    fn log_block(
+        &mut self,
+        followers: &mut Demand,
+        node: &mut Node<D>,
+        state: &StateMachine<D>,
+        now: Uptime,
+    ) -> Option<Job<D>> {
+        let (block, written_bytes) = (followers.block.take()?, state.backend().written_bytes());
+        let starts = self
+            .log_disk
+            .starts_read(block.bytes(), written_bytes, node.election_timeout, now);
+        let read = starts.then(|| node.storage_mut().start_reading(block))?;
+        Some(Box::new(move || Ok(JobResult::LogBlock(read()))))
     }
 
     /// The store also knows of compactions that a restart interrupted, or that came with a snapshot or a restore.
-    pub(super) fn start_compaction_step(&mut self, state: &mut StateMachine<D>, out: &mut Outbox<D>) {
+    fn compaction_step(&mut self, state: &mut StateMachine<D>) -> Option<Job<D>> {
         let items = self.compaction.allowance(&self.config);
         // Each step adds changes that wait for the database.
-        if items == 0 || state.backend().is_full() || self.is_loading() {
-            return;
+        if !state.store().is_compacting() || items == 0 || state.backend().is_full() || self.is_loading() {
+            return None;
         }
         let has_snapshot = state.backend().db().has_open_stream();
-        if !self.compaction.is_physical && self.space.postpones_compaction(&File::of(state), has_snapshot) {
-            return;
+        if !self.compaction.is_physical && self.quota.space.postpones_compaction(&File::of(state), has_snapshot) {
+            return None;
         }
-        if let Some(job) = state.compact_job(items) {
-            let (job, observer) = (Mutex::new(Some(job)), self.config.observer.clone());
-            self.start(JobKind::Compact { job, observer }, out);
-        }
+        let (job, observer) = (
+            Mutex::new(Some(state.compact_job(items)?)),
+            self.config.observer.clone(),
+        );
+        Some(Box::new(move || {
+            // Running consumes the job, so a second call has no result.
+            let result = observe(observer.as_deref(), Work::Compact, || {
+                job.lock().take().map(CompactJob::run)
+            });
+            Ok(JobResult::Compacted(result.transpose()?.map(Box::new)))
+        }))
     }
 
-    /// A client requests a defragmentation.
-    pub fn defragment(&mut self, state: &StateMachine<D>, out: &mut Outbox<D>) {
-        if !self.defragmentation.is_under_way() {
-            self.request_defragmentation(true, state);
-        } else if !self.defragmentation.is_for_client {
-            self.defragmentation.has_waiting_client = true;
-            if self.defragmentation.stage == Stage::Paused {
-                self.start_defragment_step(state, out);
-            }
-        }
-    }
-
-    /// Whether the jobs of the database keep to the [`budget`]. That includes commits: they fill the gaps of the file,
-    /// and need as many operations as a step.
-    pub(super) fn leaves_disk_to_log(&self, state: &StateMachine<D>) -> bool {
-        self.defragmentation.is_under_way() && self.can_defragmentation_wait(state) && !self.is_awaited(state)
-    }
-
-    fn can_defragmentation_wait(&self, state: &StateMachine<D>) -> bool {
-        !self.defragmentation.is_urgent && !self.defragmentation.is_awaited() && !self.is_short_of_room(state)
-    }
-
-    fn is_awaited(&self, state: &StateMachine<D>) -> bool {
-        self.is_compacting(state) || self.snapshots.is_awaited() || self.is_loading() || self.serves_followers
-    }
-
-    fn pauses_defragmentation(&self, node: &Node<D>, state: &StateMachine<D>) -> bool {
-        let yields = self.can_defragmentation_wait(state) && self.is_awaited(state);
-        !self.defragmentation.is_awaited() && (yields || must_pause_defragmentation(&self.facts(node, state)))
-    }
-
-    /// Starts the member's own one, or continues one.
-    pub(super) fn defragment_in_background(
-        &mut self,
-        is_urgent: bool,
-        node: &Node<D>,
-        state: &StateMachine<D>,
-        out: &mut Outbox<D>,
-    ) {
-        let defragmentation = &mut self.defragmentation;
-        defragmentation.is_urgent = is_urgent || (defragmentation.is_urgent && defragmentation.is_under_way());
-        match self.defragmentation.stage {
-            Stage::Paused if !self.pauses_defragmentation(node, state) => self.start_defragment_step(state, out),
-            Stage::Idle => {
-                self.request_defragmentation(false, state);
-                out.push(Output::Space(SpaceEvent::DefragmentationStarted));
-            }
-            _ => {}
-        }
-    }
-
-    fn request_defragmentation(&mut self, is_for_client: bool, state: &StateMachine<D>) {
-        (self.defragmentation.stage, self.defragmentation.is_for_client) = (Stage::AwaitingCommit, is_for_client);
-        self.space
-            .pages
-            .started(state.store().compact_revision(), state.store().is_compacting());
-        self.claim_pages_from_watchers(state);
-    }
-
-    fn start_defragment_step(&mut self, state: &StateMachine<D>, out: &mut Outbox<D>) {
-        self.defragmentation.stage = Stage::Running;
-        let (db, mut pages) = (state.backend().db().clone(), self.config.defragment_pages);
-        if self.can_defragmentation_wait(state) {
-            pages = pages.div_ceil(budget::SMALL_PIECES);
-        }
-        let step = move || {
+    fn defragmentation_step(&mut self, state: &StateMachine<D>) -> Option<Job<D>> {
+        let beside = self
+            .defragmentation
+            .is_due()
+            .then(|| self.beside_defragmentation(state))?;
+        let pages = match self.defragmentation.start_step(beside)? {
+            Step::Full => self.config.defragment_pages,
+            Step::Small => self.config.defragment_pages.div_ceil(pace::SHARE.into()),
+        };
+        let file = state.backend().db().clone();
+        // A failed step is not fatal, because it leaves the file unchanged. If the file is damaged, the next tick stops
+        // the member.
+        Some(Box::new(move || {
             failpoint::reach(Point::BeforeDefragmentStep);
-            let progress = db.compact_step(pages).map_err(|error| error.to_string())?;
-            failpoint::reach(Point::AfterDefragmentStep);
-            Ok(progress.done)
-        };
-        self.start(JobKind::Defragment(Box::new(step)), out);
+            let step = file
+                .compact_step(pages)
+                .inspect(|_| failpoint::reach(Point::AfterDefragmentStep));
+            Ok(JobResult::Defragmented(
+                step.map(|step| step.done).map_err(|error| error.to_string()),
+            ))
+        }))
     }
 
-    pub(super) fn defragment_step_done(
-        &mut self,
-        result: Result<bool, String>,
-        node: &Node<D>,
-        state: &StateMachine<D>,
-        out: &mut Outbox<D>,
-        now: Uptime,
-    ) {
-        let result = match result {
-            Ok(false) if self.pauses_defragmentation(node, state) => return self.defragmentation.stage = Stage::Paused,
-            Ok(false) => return self.start_defragment_step(state, out),
-            result => result.map(drop),
-        };
-        self.space.pages.ended(state.backend().size(), result.is_ok(), now);
-        self.space.expect_change(0);
-
-        self.defragmentation.stage = Stage::Idle;
-        out.push(if self.defragmentation.is_for_client {
-            Output::Defragmented(result)
-        } else {
-            Output::Space(SpaceEvent::DefragmentationEnded(result))
-        });
-        if std::mem::take(&mut self.defragmentation.has_waiting_client) {
-            self.request_defragmentation(true, state);
+    pub(super) fn beside_defragmentation(&self, state: &StateMachine<D>) -> Beside {
+        let has_snapshot_work = self.snapshots.is_awaited() || self.is_loading();
+        Beside {
+            is_short_of_room: self.quota.space.is_short(&File::of(state)),
+            has_other_work: self.commits.is_compacting(state) || has_snapshot_work || self.log_disk.is_needed,
+            must_pause: self.quota.is_disk_full || state.backend().db().has_open_stream(),
         }
     }
 }

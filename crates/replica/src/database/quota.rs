@@ -13,9 +13,9 @@ use state_machine::mvcc::KeyRange;
 use state_machine::{StateMachine, Uptime};
 
 use super::Database;
-use crate::io::{JobKind, Outbox, Output, Purpose, SpaceEvent};
+use crate::io::{JobResult, Outbox, Output, Purpose, SpaceEvent};
 use crate::node::Node;
-use crate::space::{Facts, File, Owner, Source, Step, is_compacted_by_kubernetes, refusals};
+use crate::space::{Facts, File, Owner, Source, Space, Step, is_compacted_by_kubernetes, refusals};
 
 /// What the work on the database needs from the rest of the server.
 #[derive(Debug, Clone, Copy, Default)]
@@ -26,12 +26,15 @@ pub struct Pressure {
     pub evicts_readers: bool,
     /// This member compacts the history when it is short of room.
     pub compacts_for_room: bool,
-    /// The jobs of the database keep to the [`crate::budget`].
+    /// The jobs of the database pause after each wait for the disk ([`crate::pace::pause_after`]).
     pub leaves_disk_to_log: bool,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Quota {
+    pub space: Space,
+    /// After every tick and every commit.
+    pub(super) is_measurement_due: bool,
     pub is_disk_full: bool,
     /// The member is catching up until it has applied this entry.
     backlog_end: u64,
@@ -67,10 +70,12 @@ impl Quota {
 impl<D: Disk> Database<D> {
     pub fn pressure(&self, state: &StateMachine<D>) -> Pressure {
         Pressure {
-            needs_pinned_pages: self.space.needs_pinned_pages(&File::of(state)),
-            evicts_readers: self.space.evicts_readers(),
+            needs_pinned_pages: self.quota.space.needs_pinned_pages(&File::of(state)),
+            evicts_readers: self.quota.space.evicts_readers(),
             compacts_for_room: self.may_cut(state),
-            leaves_disk_to_log: self.leaves_disk_to_log(state),
+            leaves_disk_to_log: self
+                .defragmentation
+                .leaves_disk_to_log(self.beside_defragmentation(state)),
         }
     }
 
@@ -82,10 +87,6 @@ impl<D: Disk> Database<D> {
         };
         // Under CORRUPT, the log rejects compactions.
         self.config.quota_compaction && !state.alarms().is_active(AlarmType::Corrupt) && is_disposable()
-    }
-
-    pub(super) fn is_short_of_room(&self, state: &StateMachine<D>) -> bool {
-        self.space.is_short(&File::of(state))
     }
 
     pub fn facts(&self, node: &Node<D>, state: &StateMachine<D>) -> Facts {
@@ -104,7 +105,7 @@ impl<D: Disk> Database<D> {
             refuses_floods: self.config.quota_compaction,
             auto_defrag: self.config.auto_defrag,
             is_defragmenting: self.defragmentation.is_under_way(),
-            is_compacting: self.is_compacting(state),
+            is_compacting: self.commits.is_compacting(state),
             has_snapshot: state.backend().db().has_open_stream(),
             is_disk_full: self.quota.is_disk_full,
             is_commit_overdue: self.commits.is_overdue(),
@@ -123,7 +124,7 @@ impl<D: Disk> Database<D> {
             Ok(refused) if refused.is_empty() => {}
             Ok(refused) => {
                 out.push(Output::Space(SpaceEvent::Refused(refused.keys().cloned().collect())));
-                self.space.floods.refused = refused;
+                self.quota.space.floods.refused = refused;
             }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             Err(error) => out.push(Output::Space(SpaceEvent::RefusalsFileFailed(error.to_string()))),
@@ -141,7 +142,7 @@ impl<D: Disk> Database<D> {
     /// Runs on every tick, and after every measurement.
     pub(super) fn manage_space(&mut self, node: &Node<D>, state: &StateMachine<D>, out: &mut Outbox<D>, now: Uptime) {
         if !self.is_loading() {
-            let steps = self.space.decide(&self.facts(node, state), &state.reader(), now);
+            let steps = self.quota.space.decide(&self.facts(node, state), &state.reader(), now);
             self.take_steps(steps, node, state, out, now);
             self.observe_alarms(Source::Log, node, state, out, now);
             self.claim_pages_from_watchers(state);
@@ -163,15 +164,17 @@ impl<D: Disk> Database<D> {
         };
         let alarms = state.alarms().list(AlarmType::Nospace as i32);
         let raised: Vec<_> = alarms.iter().map(|alarm| with_owner(alarm.member_id)).collect();
-        let steps = self.space.alarms.observe(&raised, source, &File::of(state), now);
+        let steps = self.quota.space.alarms.observe(&raised, source, &File::of(state), now);
         self.take_steps(steps, node, state, out, now);
     }
 
     /// Watchers that are behind keep pages that a compaction has freed, unless writes or a defragmentation need them.
     pub(super) fn claim_pages_from_watchers(&self, state: &StateMachine<D>) {
-        let needs_pages =
-            self.is_short_of_room(state) || self.space.unfit_bytes().is_some() || self.defragmentation.is_awaited();
-        state.store().watch_hub().set_needs_pages(needs_pages);
+        let lacks_room = self.quota.space.is_short(&File::of(state)) || self.quota.space.unfit_bytes().is_some();
+        state
+            .store()
+            .watch_hub()
+            .set_needs_pages(lacks_room || self.defragmentation.is_awaited());
     }
 
     pub(super) fn take_steps(
@@ -197,7 +200,11 @@ impl<D: Disk> Database<D> {
 
         for step in steps {
             match step {
-                Step::ChooseCut { kept_bytes } => self.start(JobKind::Cut(state.reader(), kept_bytes), out),
+                Step::ChooseCut { kept_bytes } => {
+                    let reader = state.reader();
+                    self.requested_jobs
+                        .push_back(Box::new(move || Ok(JobResult::Cut(reader.cut(kept_bytes)))));
+                }
                 Step::Compact { .. } if is_recent(self.quota.cut_proposed_at) => {}
                 Step::Compact { revision } => {
                     out.push(Output::Space(SpaceEvent::CutProposed));
@@ -205,7 +212,10 @@ impl<D: Disk> Database<D> {
                     out.propose(Purpose::Cut(revision)).compaction = Some(CompactionRequest { revision, physical });
                     self.quota.cut_proposed_at = Some(now);
                 }
-                Step::Defragment { is_urgent } => self.defragment_in_background(is_urgent, node, state, out),
+                Step::Defragment { is_urgent } if self.defragmentation.request_own(is_urgent) => {
+                    out.push(Output::Space(SpaceEvent::DefragmentationStarted))
+                }
+                Step::Defragment { .. } => {}
                 Step::RaiseAlarm | Step::Disarm { .. } if is_recent(self.quota.alarm_proposed_at) => {}
                 Step::RaiseAlarm => self.quota.alarm_proposed_at = alarm(AlarmAction::Activate, node.id(), out),
                 Step::Disarm { .. } if !self.config.quota_compaction => {}
@@ -214,8 +224,13 @@ impl<D: Disk> Database<D> {
                 }
                 Step::Refuse(refused) => {
                     out.push(Output::Space(SpaceEvent::Refused(refused.keys().cloned().collect())));
-                    let (path, content) = (self.config.refused_prefixes(), refusals::encode(refused));
-                    self.start(JobKind::StoreRefusals(self.disk.clone(), path, content), out);
+                    let (disk, path, content) = (
+                        self.disk.clone(),
+                        self.config.refused_prefixes(),
+                        refusals::encode(refused),
+                    );
+                    let store = move || Ok(JobResult::RefusalsStored(disk.replace_file(&path, &content)));
+                    self.requested_jobs.push_back(Box::new(store));
                 }
                 Step::ReportAlarmWithoutCause => out.push(Output::Space(SpaceEvent::AlarmWithoutCause)),
             }

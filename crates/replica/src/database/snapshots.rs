@@ -61,6 +61,10 @@ impl Snapshots {
         self.is_requested || !self.to_send.is_empty() || self.taken.is_some()
     }
 
+    pub(super) fn is_taken(&self) -> bool {
+        self.taken.is_some()
+    }
+
     pub(super) fn is_record_due(&self, config: &Config, applied: u64) -> bool {
         self.is_forced || applied - self.recorded > config.snapshot_count || self.applied_bytes > config.snapshot_bytes
     }

@@ -5,22 +5,16 @@
 //!   to be slow, the follower gets the entries.
 //! - It never does so for a follower with watchers, which a snapshot cancels if it passes a compaction.
 //! - One block is read at a time.
-//! - While clients write, reads from a slow disk leave most of its time to the log. But they stay about twice as fast
-//!   as the writes, or the follower would never catch up.
 //! - Members that do not wait for their compactions, such as etcd, outrun them on a long backlog, and then raise NOSPACE for
 //!   the whole cluster. They get more than `catch_up_entries` only if those would fit into the quota without any compaction.
-
-use std::time::Duration;
 
 use disk::Disk;
 use state_machine::account::Fraction;
 use state_machine::{StateMachine, Uptime};
 
 use super::Followers;
-use super::rest::Rest;
 use crate::error::Fatal;
-use crate::io::{Outbox, Output};
-use crate::log::{BlockJob, BlockReport};
+use crate::log::Demand;
 use crate::node::Node;
 use crate::space::{File, share};
 
@@ -28,24 +22,14 @@ use crate::space::{File, share};
 const SNAPSHOT_BYTES_PER_ENTRY_BYTE: u64 = 3;
 /// A snapshot of a file above this share of the quota may not fit on the follower's volume, beside its own database.
 const SNAPSHOT_PERCENT_MAX: u64 = 80;
-/// Without a write for this long, nobody needs the disk, or the quorum needs this follower.
-const IDLE_TIME: Duration = Duration::from_secs(1);
 /// Entries take at most about this many times their size in a database.
 const FILE_BYTES_PER_ENTRY_BYTE: u64 = 2;
 /// The share of `backlog_bytes` that is read ahead for a follower. It covers the round trip of a distant one, and limits
 /// what is sent again if the follower has to ignore entries while it applies earlier ones.
 const AHEAD_SHARE: Fraction = Fraction(1, 4);
 
-#[derive(Debug, Default)]
-pub(super) struct LogReads {
-    rest: Rest,
-    /// The value of `Backend::written_bytes` when the last read has started, and when it was last seen to change.
-    written_bytes: u64,
-    written_at: Uptime,
-}
-
 impl Followers {
-    /// Runs in every round, before blocks are read.
+    /// Runs in every round while the disk is known to be fast, because the reads of a snapshot do not rest.
     pub fn request_cheaper_snapshots<D: Disk>(
         &mut self,
         node: &mut Node<D>,
@@ -68,11 +52,9 @@ impl Followers {
             return false;
         }
         let File { size, quota_bytes, .. } = File::of(state);
-        // The reads of a snapshot do not rest, so the first blocks of entries must show that the disk can spare them.
         self.announcements
             .get(&id)
             .is_some_and(|follower| !follower.has_watchers)
-            && self.reads.rest.is_disk_fast()
             && !self.transfers.was_tried(id)
             && quota_bytes.is_none_or(|quota_bytes| size <= share(quota_bytes, SNAPSHOT_PERCENT_MAX))
             && last < log.stored.base_within(size / SNAPSHOT_BYTES_PER_ENTRY_BYTE)
@@ -111,38 +93,11 @@ impl Followers {
         next
     }
 
-    /// Runs in every round. Returns whether followers need entries from the disk, and the read that is due.
-    pub fn next_read<D: Disk>(
-        &mut self,
-        node: &mut Node<D>,
-        state: &StateMachine<D>,
-        now: Uptime,
-    ) -> (bool, Option<BlockJob>) {
+    /// Runs in every round. Returns what followers need from the disk.
+    pub fn demand<D: Disk>(&mut self, node: &mut Node<D>, state: &StateMachine<D>, now: Uptime) -> Demand {
         let next = self.next_stored_entries(node, state, now);
         let (needs_disk, ahead_bytes) = (!next.is_empty(), AHEAD_SHARE.of(self.config.backlog_bytes));
-        let Some(missing) = node.storage_mut().keep_blocks(next, ahead_bytes) else {
-            return (needs_disk, None);
-        };
-
-        let (reads, written_bytes) = (&mut self.reads, state.backend().written_bytes());
-        let written_since = written_bytes.saturating_sub(reads.written_bytes);
-        if written_since > 0 {
-            reads.written_at = now;
-        }
-        let can_wait = now < reads.written_at + IDLE_TIME && written_since < missing.bytes() / 2;
-        if can_wait && reads.rest.is_due(now) {
-            return (needs_disk, None);
-        }
-
-        reads.written_bytes = written_bytes;
-        reads.rest.start_read(now);
-        (needs_disk, Some(node.storage_mut().start_reading(missing)))
-    }
-
-    pub fn finish_read<D: Disk>(&mut self, report: BlockReport, node: &mut Node<D>, out: &mut Outbox<D>, now: Uptime) {
-        self.reads.rest.finish_read(now);
-        if let Err(reason) = node.storage_mut().finish_reading(report) {
-            out.push(Output::EntriesUnavailable(reason));
-        }
+        let block = node.storage_mut().keep_blocks(next, ahead_bytes);
+        Demand { needs_disk, block }
     }
 }

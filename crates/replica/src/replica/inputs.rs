@@ -7,7 +7,7 @@ use state_machine::Uptime;
 
 use super::Replica;
 use crate::applier::Batch;
-use crate::database::{Finished, Taken, snapshot_of};
+use crate::database::snapshot_of;
 use crate::error::Fatal;
 use crate::extensions::{Announcement, MSG_BOUND_PROPOSAL};
 use crate::io::{DatabaseReport, Input, Output};
@@ -21,6 +21,10 @@ impl<D: Disk> Replica<D> {
     /// [`Fatal`]: stop the member. The replica must not be used after one, except for [`crate::Node::resign`].
     pub fn feed(&mut self, input: Input<D>, now: Uptime) -> Result<(), Fatal> {
         let Self { node, state, out, .. } = self;
+        self.round.is_due |= matches!(
+            input,
+            Input::Tick | Input::Database(_) | Input::TakeSnapshot | Input::Defragment
+        );
         match input {
             Input::Tick => self.tick(now)?,
             Input::Message(message) => self.receive(message, now)?,
@@ -44,11 +48,8 @@ impl<D: Disk> Replica<D> {
                 self.database.receive(&message, &path, node.committed())?;
                 node.deliver(*message)?;
             }
-            Input::TakeSnapshot => {
-                self.database.snapshots.is_requested = true;
-                self.commit_if_due(now)?;
-            }
-            Input::Defragment => self.database.defragment(state, out),
+            Input::TakeSnapshot => self.database.snapshots.is_requested = true,
+            Input::Defragment => self.database.defragmentation.request_for_client(),
             Input::DiskFull(is_full) => self.database.quota.is_disk_full = is_full,
             Input::TransferLeader(id) => node.transfer_leader(id)?,
             Input::Versions(servers) if node.is_leader() => self.duties.update_version(&servers, state, out, now),
@@ -94,7 +95,7 @@ impl<D: Disk> Replica<D> {
             .tick(hold.filter(|_| !self.database.quota.is_disk_full), out);
 
         self.publish(now);
-        self.database.tick(&self.node, &mut self.state, &mut self.out, now);
+        self.database.tick(&self.node, &self.state, &mut self.out, now);
         let (is_leader, is_confirmed) = (self.is_leader(), self.leadership.evidence.is_current());
         self.duties
             .tick(is_leader, is_confirmed, &mut self.state, &mut self.out, now);
@@ -137,44 +138,33 @@ impl<D: Disk> Replica<D> {
             // Entries committed before the snapshot come first.
             let (batch, is_forced) = (Batch::default(), true);
             self.apply_entries(Batch { is_forced, ..batch }, now)?;
-            self.database.load(&snapshot, &self.state, &mut self.out)?;
+            self.database.load(&snapshot, &self.state)?;
+            self.round.is_due = true;
         }
         Ok(())
     }
 
     fn finish_database_job(&mut self, report: DatabaseReport<D>, now: Uptime) -> Result<(), Fatal> {
-        match self
-            .database
-            .finish(report, &self.node, &mut self.state, &mut self.out, now)?
-        {
-            Finished::Commit(taken) => {
-                self.use_snapshot(taken)?;
-                self.database.measure_space(&self.state, &mut self.out);
-            }
-            Finished::Load(index) => {
-                self.followers.memory_index = index;
-                self.origins.inherit();
-                // The snapshot may contain the last attempt, whose result then never arrives.
-                self.duties.publish_proposed = None;
-                self.publish(now);
-                self.out.outputs.extend([Output::Restored, Output::ClusterChanged]);
-                self.durability.snapshot_loaded(&mut self.node)?;
-                self.finish_log_jobs(now)?;
-            }
-            Finished::LogBlock(report) => {
-                self.followers.finish_read(report, &mut self.node, &mut self.out, now);
-                self.read_log(now);
-                self.node.send_entries()?;
-            }
-            Finished::Nothing => {}
-        }
-        Ok(())
+        let Self { node, state, out, .. } = self;
+        let Some(snapshot_index) = self.database.finish(report, node, state, out, now)? else {
+            return self.follow_commit();
+        };
+        self.followers.memory_index = snapshot_index;
+        self.origins.inherit();
+        // The snapshot may contain the last attempt, whose result then never arrives.
+        self.duties.publish_proposed = None;
+        self.publish(now);
+        self.out.outputs.extend([Output::Restored, Output::ClusterChanged]);
+        self.durability.snapshot_loaded(&mut self.node)?;
+        self.finish_log_jobs(now)
     }
 
     /// Sends and records a snapshot whose database is durable.
-    pub(super) fn use_snapshot(&mut self, taken: Option<Taken>) -> Result<(), Fatal> {
-        let Some(taken) = taken else { return Ok(()) };
+    pub(super) fn follow_commit(&mut self) -> Result<(), Fatal> {
         let Self { node, state, out, .. } = self;
+        let Some(taken) = self.database.take_durable(state, out) else {
+            return Ok(());
+        };
         for message in taken.to_send {
             let mislabelled = mutant::planted(Bug::MislabelSnapshotIndex).then(|| snapshot_of(node, state));
             let snapshot = mislabelled.unwrap_or_else(|| taken.snapshot.clone());

@@ -14,7 +14,7 @@
 //! - A membership change is applied in its turn, like any entry. Votes are still counted in the right configuration,
 //!   because raft does not campaign while a committed change is not applied.
 //! - Within a round, outputs come in this order: jobs for the log, changes of members and leader, messages; then, after
-//!   applying, reads, results and commits of the database.
+//!   applying, reads, results and jobs for the database.
 
 use disk::Disk;
 use mutant::Bug;
@@ -26,12 +26,14 @@ use crate::acks::AckFilter;
 use crate::applier::{Applied, Batch};
 use crate::error::Fatal;
 use crate::extensions;
-use crate::io::{JobKind, Output, Purpose};
+use crate::io::{Output, Purpose};
 use crate::proposer::Gate;
 
 #[derive(Debug, Default)]
 pub(super) struct Round {
     stage: Stage,
+    /// A job for the database may have become due.
+    pub is_due: bool,
     pub acks: AckFilter,
     /// Whether this member had watchers at the last tick.
     pub has_watchers: bool,
@@ -70,7 +72,8 @@ impl<D: Disk> Replica<D> {
 
     /// Whether another round has something to do.
     pub fn has_work(&self) -> bool {
-        !self.out.outputs.is_empty()
+        self.round.is_due
+            || !self.out.outputs.is_empty()
             || !self.out.messages.is_empty()
             || self.node.has_ready()
             || self.applier.has_work(&self.next_batch(), &self.state)
@@ -93,7 +96,7 @@ impl<D: Disk> Replica<D> {
     fn next_batch(&self) -> Batch {
         Batch {
             withheld: self.durability.withheld_change(&self.node),
-            lacks_room: self.database.space.delays_entries(),
+            lacks_room: self.database.quota.space.delays_entries(),
             ..Batch::default()
         }
     }
@@ -121,9 +124,10 @@ impl<D: Disk> Replica<D> {
         for id in self.origins.followers_to_replace(&self.node, &self.state, now) {
             self.followers.request_snapshot(id, &mut self.node, &self.state)?;
         }
-        self.followers
-            .request_cheaper_snapshots(&mut self.node, &self.state, now)?;
-        self.read_log(now);
+        if self.database.log_disk.is_fast() {
+            self.followers
+                .request_cheaper_snapshots(&mut self.node, &self.state, now)?;
+        }
 
         self.leadership
             .evidence
@@ -188,14 +192,6 @@ impl<D: Disk> Replica<D> {
         self.backlogs.quorum.ticks = 0;
     }
 
-    pub(super) fn read_log(&mut self, now: Uptime) {
-        let job;
-        (self.database.serves_followers, job) = self.followers.next_read(&mut self.node, &self.state, now);
-        if let Some(job) = job {
-            self.database.start(JobKind::LogBlock(job), &mut self.out);
-        }
-    }
-
     fn send_messages(&mut self, now: Uptime) {
         let Self { node, state, out, .. } = self;
         let mut messages = std::mem::take(&mut out.messages);
@@ -221,16 +217,15 @@ impl<D: Disk> Replica<D> {
             self.out
                 .push(Output::Applied(std::mem::take(&mut self.proposer.results)));
         }
-        self.commit_if_due(now)
-    }
 
-    pub(super) fn commit_if_due(&mut self, now: Uptime) -> Result<(), Fatal> {
-        let taken = self
-            .database
-            .commit_if_due(&self.node, &mut self.state, &mut self.out, now);
-        self.use_snapshot(taken)?;
-        self.database.follow_commit(&self.state, &mut self.out);
-        Ok(())
+        self.round.is_due = false;
+        let Self { node, state, out, .. } = self;
+        let mut demand = self.followers.demand(node, state, now);
+        while let Some(job) = self.database.next_job(&mut demand, node, state, now) {
+            out.push(Output::Database(job));
+        }
+        // A commit needs no job if nothing has changed.
+        self.follow_commit()
     }
 
     pub(super) fn apply_entries(&mut self, mut batch: Batch, now: Uptime) -> Result<(), Fatal> {
@@ -253,7 +248,7 @@ impl<D: Disk> Replica<D> {
                     self.out.outputs.extend(change.removed_self.then_some(Output::Removed));
                 }
             }
-            batch.lacks_room = self.database.space.delays_entries();
+            batch.lacks_room = self.database.quota.space.delays_entries();
         }
         self.database.snapshots.applied_bytes += batch.bytes;
         Ok(self.followers.compact_log(&mut self.node, &self.state, now)?)
@@ -271,7 +266,7 @@ impl<D: Disk> Replica<D> {
 
         for action in &outcome.actions {
             self.database
-                .applied(action, &self.node, &mut self.state, &mut self.out, now);
+                .applied(action, &self.node, &self.state, &mut self.out, now);
             match action {
                 Action::ClusterVersionChanged { .. } => self.duties.version_proposed = None,
                 Action::AlarmsChanged | Action::DowngradeChanged | Action::MembersChanged => {}

@@ -40,7 +40,7 @@ struct Last {
     result: Option<(u64, Uptime)>,
 }
 
-pub(crate) fn must_pause(facts: &Facts) -> bool {
+pub(super) fn must_pause(facts: &Facts) -> bool {
     facts.is_disk_full || facts.has_snapshot
 }
 

@@ -5,15 +5,13 @@ use replica::state_machine::mvcc::cost::TINY_READ_BYTES;
 use replica::state_machine::mvcc::{Listing, ReadCost, Records};
 
 use super::Member;
+use super::read_threads::Route;
 use crate::error::Error;
 use crate::listener::Connection;
-use crate::memory::{Flow, SMALL_READ_BYTES};
+use crate::memory::Flow;
 
 /// The frames of a response that wait for the socket, and the buffers of its connection.
 pub(crate) const BUFFER_BYTES: u64 = 512 << 10;
-
-/// Reading this many cached keys takes about as long as the switch to another thread and back.
-const INLINE_KEYS_MAX: usize = 128;
 
 /// The response to a range, a put, a deletion or a transaction.
 #[derive(Debug)]
@@ -65,8 +63,9 @@ impl Member {
         };
 
         // The cost is an estimate. A response that turns out to be large starts again with a reservation.
-        if cost.bytes() <= SMALL_READ_BYTES {
-            let inline = (cost.keys <= INLINE_KEYS_MAX).then(|| disk::briefly(&select));
+        let route = Route::of(cost.keys, cost.bytes());
+        if route <= Route::Small {
+            let inline = (route == Route::Inline).then(|| disk::briefly(&select));
             let (listing, more) = match inline.flatten() {
                 Some(result) => result?,
                 None => {
@@ -92,7 +91,7 @@ impl Member {
             let (listing, more) = select()?;
             Ok::<_, Refusal>((memory_of(&listing).map(|bytes| grant.settle(bytes)), listing, more))
         };
-        Ok(match self.read_threads.select(cost.bytes(), reply).await?? {
+        Ok(match self.read_threads.select(route, reply).await?? {
             (None, listing, more) => (self.immediate(listing), more),
             (flow, listing, more) => (Reply { listing, flow }, more),
         })

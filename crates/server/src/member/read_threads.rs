@@ -10,6 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::admission::wait_limit;
 use crate::error::Error;
+use crate::memory::SMALL_READ_BYTES;
 
 /// Enough that a few reads from a slow disk do not block the others.
 const SMALL_READS_MAX: usize = 16;
@@ -23,6 +24,30 @@ const PAGE_BYTES_MAX: u64 = 8 << 20;
 const HASHES_MAX: usize = 2;
 /// Encoding never waits for a disk.
 const ENCODERS_MAX: usize = 2;
+/// Reading this many cached keys takes about as long as the switch to another thread and back.
+const INLINE_KEYS_MAX: usize = 128;
+
+/// Where a read runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Route {
+    /// On the caller's thread. If it turns out to need the disk, it starts again as a small read.
+    Inline,
+    Small,
+    /// These two wait for their turn in the account first.
+    Page,
+    List,
+}
+
+impl Route {
+    pub fn of(keys: usize, bytes: u64) -> Route {
+        match (keys, bytes) {
+            (..=INLINE_KEYS_MAX, ..=SMALL_READ_BYTES) => Route::Inline,
+            (_, ..=SMALL_READ_BYTES) => Route::Small,
+            (_, ..=PAGE_BYTES_MAX) => Route::Page,
+            _ => Route::List,
+        }
+    }
+}
 
 #[derive(Debug)]
 pub(crate) struct ReadThreads {
@@ -81,21 +106,14 @@ impl ReadThreads {
         }
     }
 
-    /// Selects or measures a response that reads about `bytes`.
+    /// Selects or measures a large response.
     pub async fn select<T: Send + 'static>(
         &self,
-        bytes: u64,
+        route: Route,
         select: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
-        run(
-            if bytes <= PAGE_BYTES_MAX {
-                &self.pages
-            } else {
-                &self.lists
-            },
-            select,
-        )
-        .await
+        let threads = if route == Route::List { &self.lists } else { &self.pages };
+        run(threads, select).await
     }
 
     /// Reads the next part of a large response.
@@ -125,22 +143,31 @@ async fn spawn_with<T: Send + 'static>(
     permit: OwnedSemaphorePermit,
     read: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Error> {
-    spawn(move || {
+    let thread = tokio::task::spawn_blocking(move || {
         let _permit = permit;
         read()
-    })
-    .await
-}
-
-/// The caller limits the number of these threads.
-pub(super) async fn spawn<T: Send + 'static>(read: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
-    let result = tokio::task::spawn_blocking(read).await;
-    result.map_err(|error| Error::Internal(format!("read aborted: {error}")))
+    });
+    thread
+        .await
+        .map_err(|error| Error::Internal(format!("read aborted: {error}")))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn route_follows_the_cost() {
+        for (keys, bytes, route) in [
+            (128, 128 << 10, Route::Inline),
+            (129, 100, Route::Small),
+            (1, 1 << 20, Route::Page),
+            (500, 8 << 20, Route::Page),
+            (500, 9 << 20, Route::List),
+        ] {
+            assert_eq!(Route::of(keys, bytes), route, "{keys} keys, {bytes} bytes");
+        }
+    }
 
     #[tokio::test]
     async fn a_burst_of_reads_outwaits_sustained_overload() {

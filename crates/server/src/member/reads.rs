@@ -12,15 +12,13 @@ use proto::etcdserverpb::{
 use replica::state_machine::Error as Refusal;
 use replica::state_machine::{mvcc, txn};
 
+use super::read_threads::Route;
 use super::{Member, Order, Reply, Stage};
 use crate::admission::Permit;
 use crate::auth::Caller;
 use crate::auth::knowledge::Form as _;
 use crate::error::Error;
 use crate::listener::Connection;
-
-/// Ranges over more keys than this may take long.
-const SHORT_RANGE_KEYS_MAX: i64 = 64;
 
 /// A read whose permissions were checked.
 struct AuthorizedRead {
@@ -287,7 +285,8 @@ impl Member {
 /// Whether a range reads few keys. A limit guarantees that only without sorting and filtering, and counting only at the
 /// current revision, where it does not visit each key.
 pub(crate) fn is_short(request: &RangeRequest) -> bool {
-    let is_limited = (1..=SHORT_RANGE_KEYS_MAX).contains(&request.limit) && mvcc::stops_at_limit(request);
+    let has_low_limit = request.limit > 0 && Route::of(request.limit as usize, 0) == Route::Inline;
+    let is_limited = has_low_limit && mvcc::stops_at_limit(request);
     request.range_end.is_empty() || (request.revision <= 0 && (request.count_only || is_limited))
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use disk::MemoryDisk;
 use replica::state_machine::mvcc::watch;
 use replica::state_machine::txn::Prefetch;
-use replica::{DatabaseJob, DatabaseReport, Fatal, Input, PersistJob, PersistReport, budget};
+use replica::{DatabaseJob, DatabaseReport, Fatal, Input, PersistJob, PersistReport, pace};
 
 use super::{Event, MS, ProcessId, Time, World};
 
@@ -106,7 +106,7 @@ impl World {
         let pauses = process.replica.pressure().leaves_disk_to_log;
         let mut delay = self.disk_time(pid.member);
         if pauses {
-            delay += budget::pause_after(Duration::from_micros(delay)).as_micros() as Time;
+            delay += pace::pause_after(Duration::from_micros(delay)).as_micros() as Time;
         }
         self.schedule(delay, Event::RunDatabaseJob(pid));
     }
@@ -186,7 +186,7 @@ impl World {
 
     pub(super) fn update_watchers(&mut self, pid: ProcessId) {
         let now = self.now;
-        let budget = watch::StepBudget {
+        let pace = watch::StepBudget {
             revisions_max: self.config.catch_up_window,
             // With the smallest window, every revision with several changes is large, and has a piece for each.
             records_max: self.config.catch_up_window,
@@ -198,7 +198,7 @@ impl World {
         };
         process.watches_scheduled = false;
         let uptime = process.uptime(now);
-        match process.watch_hub.step(uptime, budget) {
+        match process.watch_hub.step(uptime, pace) {
             Ok(watch::CatchUpStatus::More) => self.schedule_watches(pid, 100),
             Ok(watch::CatchUpStatus::Done | watch::CatchUpStatus::Blocked) => {}
             Err(error) => {

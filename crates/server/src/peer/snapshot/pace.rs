@@ -3,12 +3,7 @@
 
 use std::time::Duration;
 
-/// A link is judged once the sender has waited for it this long, so that a short pause does not decide.
-const WAIT_MIN: Duration = Duration::from_secs(2);
-/// A disk is judged sooner, because every write waits behind its reads meanwhile.
-const READ_TIME_MIN: Duration = Duration::from_millis(200);
-/// A follower applies entries at least this fast.
-const SLOW_BYTES_PER_SECOND: f64 = 32e6;
+use replica::pace::{self, DELAY_MAX, LINK_WAIT_MIN, SLOW_LINK_BYTES_PER_SECOND};
 
 #[derive(Debug, Default)]
 pub(super) struct Pace {
@@ -39,15 +34,16 @@ impl Pace {
         self.waited += waited;
     }
 
+    /// Judges the disk of the database. That is soon, because every write waits behind its reads meanwhile.
     pub fn is_disk_slow(&self) -> bool {
-        self.read_time >= READ_TIME_MIN
-            && (self.read_bytes as f64) < SLOW_BYTES_PER_SECOND * self.read_time.as_secs_f64()
+        self.read_time >= DELAY_MAX && pace::is_slow(self.read_bytes, self.read_time)
     }
 
     /// Whether the rest of the snapshot takes longer than entries of this size.
     pub fn is_slower_than(&self, entry_bytes: u64) -> bool {
         let sent_bytes = self.sent_bytes as f64;
-        let is_slow = self.waited >= WAIT_MIN && sent_bytes < SLOW_BYTES_PER_SECOND * self.waited.as_secs_f64();
+        let is_slow =
+            self.waited >= LINK_WAIT_MIN && sent_bytes < SLOW_LINK_BYTES_PER_SECOND * self.waited.as_secs_f64();
         let unread_bytes = self.database_bytes.saturating_sub(self.read_bytes) as f64;
         is_slow && unread_bytes * sent_bytes / self.read_bytes as f64 > entry_bytes as f64
     }
@@ -77,7 +73,7 @@ mod tests {
             }
             pace.is_disk_slow()
         };
-        assert!(is_slow_after(&[(1, 40); 5]));
+        assert!(is_slow_after(&[(1, 40); 7]));
         assert!(!is_slow_after(&[(1, 40)]));
         assert!(!is_slow_after(&[(1, 5); 100]));
         assert!(!is_slow_after(&[(100, 50), (1, 500)]));
