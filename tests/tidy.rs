@@ -640,6 +640,31 @@ const INNER_LAYERS: &[(&str, &str, &[&[&str]])] = &[
         ],
     ),
     (
+        "crates/replica/src",
+        "crate::",
+        &[
+            &["acks", "error", "extensions", "ids", "observer", "pace", "reads"],
+            &["config", "damage"],
+            &["bootstrap", "space", "writer"],
+            &["legacy", "log"],
+            &["io", "node"],
+            &["backlogs"],
+            // The parts. They are in one layer, so none can call another.
+            &[
+                "applier",
+                "database",
+                "durability",
+                "duties",
+                "followers",
+                "leadership",
+                "origins",
+                "proposer",
+            ],
+            &["replica"],
+            &["lib"],
+        ],
+    ),
+    (
         "crates/planner/src/members",
         "crate::members::",
         &[
@@ -655,7 +680,7 @@ const INNER_LAYERS: &[(&str, &str, &[&[&str]])] = &[
 ];
 
 #[test]
-fn backups_and_members_use_only_lower_layers() {
+fn backups_replica_and_members_use_only_lower_layers() {
     // Only the paths in the backup crate's root can name one of its re-exports.
     let backup_lib = std::fs::read_to_string(root().join("crates/backup/src/lib.rs")).unwrap();
     let backup_lib = production_lines(&backup_lib).join("\n");
@@ -664,7 +689,11 @@ fn backups_and_members_use_only_lower_layers() {
         let (directory, mut found) = (root().join(directory), Vec::new());
         collect_sources(&directory, &mut found);
         assert!(!found.is_empty(), "{path} has moved: update this test");
-        let lib = if *path == "crate::" { backup_lib.as_str() } else { "" };
+        let lib = if directory.ends_with("backup/src") {
+            backup_lib.as_str()
+        } else {
+            ""
+        };
         for source in found {
             let code = production_lines(&std::fs::read_to_string(&source).unwrap()).join("\n");
             let names = names_from_above(layers, path, lib, source.strip_prefix(&directory).unwrap(), &code);
@@ -787,4 +816,11 @@ fn operator_uses_own_clock() {
         "use system::clock, or system::environment:\n{}",
         wrong.join("\n")
     );
+}
+
+/// The planner disarms NOSPACE below the same threshold as members, and the two share no crate.
+#[cfg(feature = "local")]
+#[test]
+fn planner_and_members_agree_on_when_room_is_short() {
+    assert_eq!(u64::from(planner::capacity::SHORT_PERCENT), server::SHORT_PERCENT);
 }

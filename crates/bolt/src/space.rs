@@ -18,6 +18,17 @@ pub struct FreeSpace {
 }
 
 impl FreeSpace {
+    /// `extents` has each length in pages, with the number of free extents that have it.
+    pub fn new(file_bytes: u64, pinned_bytes: u64, page_size: u64, extents: Vec<(u64, u64)>) -> FreeSpace {
+        FreeSpace {
+            file_bytes,
+            free_bytes: extents.iter().map(|(len, count)| len * count * page_size).sum(),
+            pinned_bytes,
+            page_size,
+            extents,
+        }
+    }
+
     /// The free bytes that items of this size can use, each of which needs adjacent pages.
     pub fn usable_bytes(&self, item_bytes: u64) -> u64 {
         let leaf_pages = item_bytes.div_ceil(self.page_size).max(1);
@@ -35,13 +46,8 @@ impl<D: Disk> Db<D> {
         writer.freelist.release(&readers);
 
         let (free, page_size) = (writer.freelist.free(), self.shared.page_size as u64);
-        FreeSpace {
-            file_bytes: self.size(),
-            free_bytes: free.pages() * page_size,
-            pinned_bytes: writer.freelist.pending_pages() * page_size,
-            page_size,
-            extents: free.lengths().collect(),
-        }
+        let pinned_bytes = writer.freelist.pending_pages() * page_size;
+        FreeSpace::new(self.size(), pinned_bytes, page_size, free.lengths().collect())
     }
 
     /// Whether a snapshot is being sent. See [`crate::ReadTx::stream`].

@@ -7,7 +7,6 @@
 //!   plants one for the whole process, for tests that must fail with it.
 
 pub mod failpoint;
-pub mod quota;
 
 macro_rules! bugs {
     ($($(#[$doc:meta])* $list:ident: $($bug:ident)*;)*) => {

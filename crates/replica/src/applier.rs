@@ -181,3 +181,43 @@ fn apply_change<D: Disk>(
     }
     Ok(outcome)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batch_ends_at_its_limit_or_at_an_obstacle() {
+        for (is_forced, withheld, lacks_room, is_prefetching, applied) in [
+            (false, None, false, false, 256),
+            (false, Some(4), false, false, 3),
+            (false, None, true, false, 0),
+            (false, None, false, true, 0),
+            (true, Some(4), true, true, 300),
+        ] {
+            let ((mut node, mut state), mut out) = (Node::with_state(), Outbox::default());
+            let mut applier = Applier::new(Arc::default(), None, LeaseEntries::new(state.leases().clone()));
+            let entries = (1..=300)
+                .map(|index| Entry {
+                    term: 1,
+                    index,
+                    ..Entry::default()
+                })
+                .collect();
+            applier.push(Message {
+                entries,
+                ..Message::default()
+            });
+            applier.is_prefetching = is_prefetching;
+
+            let mut batch = Batch {
+                is_forced,
+                withheld,
+                lacks_room,
+                ..Batch::default()
+            };
+            while let Ok(Some(_)) = applier.next(&mut batch, &mut node, &mut state, &mut out, Uptime::ZERO) {}
+            assert_eq!(state.applied().index, applied, "{batch:?}");
+        }
+    }
+}

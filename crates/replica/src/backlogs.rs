@@ -53,7 +53,7 @@ impl Wait {
 
 #[derive(Debug, Default)]
 pub struct Backlogs {
-    config: Arc<Config>,
+    pub(crate) config: Arc<Config>,
     pub(crate) log: Wait,
     /// Committed entries wait for the database.
     pub(crate) apply: Wait,
@@ -133,6 +133,70 @@ impl Backlogs {
             // The response to a deposed leader waits for the log too.
             MessageType::MsgHeartbeat => is_clogged && message.term < term,
             _ => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_waits_are_stalls() {
+        for (log, apply, quorum, fails_writes, reported) in [
+            (29, 29, 69, false, None),
+            (30, 0, 0, true, Some(Stall::Disk)),
+            (0, 30, 0, true, None),
+            (0, 70, 0, true, Some(Stall::Disk)),
+            (0, 0, 70, false, Some(Stall::Quorum)),
+            (30, 0, 70, true, Some(Stall::Disk)),
+        ] {
+            let mut backlogs = Backlogs::default();
+            (backlogs.log.ticks, backlogs.apply.ticks, backlogs.quorum.ticks) = (log, apply, quorum);
+            let found = (backlogs.is_stalled(), backlogs.stall());
+            assert_eq!(found, (fails_writes, reported), "{log}, {apply} and {quorum} ticks");
+        }
+    }
+
+    #[test]
+    fn only_messages_that_take_memory_are_ignored() {
+        use MessageType::{MsgApp, MsgHeartbeat, MsgVote};
+        // The member is in term 5.
+        for (situation, kind, term, entries, is_ignored) in [
+            ("", MsgApp, 5, 1, false),
+            ("full", MsgApp, 5, 1, true),
+            ("full", MsgApp, 5, 0, false),
+            ("full many", MsgApp, 5, 0, true),
+            ("full many", MsgVote, 6, 0, false),
+            ("hangs", MsgApp, 5, 1, false),
+            ("hangs many", MsgApp, 5, 1, true),
+            ("hangs many", MsgVote, 6, 0, true),
+            ("hangs many", MsgHeartbeat, 5, 0, false),
+            ("hangs many", MsgHeartbeat, 4, 0, true),
+        ] {
+            let is_full = situation.contains("full");
+            let mut backlogs = Backlogs {
+                is_full,
+                ..Backlogs::default()
+            };
+            backlogs.log.ticks = if situation.contains("hangs") { 30 } else { 0 };
+            let jobs = if situation.contains("many") { 256 } else { 255 };
+            let entries = vec![Default::default(); entries];
+            let message = Message {
+                r#type: kind.into(),
+                term,
+                entries,
+                ..Message::default()
+            };
+            let found = backlogs.ignores(
+                &message,
+                5,
+                LogQueue {
+                    jobs,
+                    ..LogQueue::default()
+                },
+            );
+            assert_eq!(found, is_ignored, "{situation}: {kind:?} of term {term}");
         }
     }
 }

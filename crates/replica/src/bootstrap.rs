@@ -44,8 +44,6 @@ pub(crate) struct MemberStorage<D: Disk> {
     pub log: MemoryStorage,
     /// Lacks the changes that `wal` reports next.
     pub catalog: Catalog,
-    /// The last entry in the database; raft does not emit it again.
-    pub applied: u64,
     /// The members to contact before the database knows any.
     pub members: Vec<Member>,
     pub incarnation: Incarnation,
@@ -177,7 +175,6 @@ fn create<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
         state,
         log: storage,
         catalog: Catalog::default(),
-        applied: 0,
         members,
         incarnation,
     })
@@ -270,7 +267,6 @@ fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
         state,
         log: storage,
         catalog,
-        applied,
         members,
         incarnation,
     })
@@ -608,10 +604,7 @@ fn open_state<D: Disk>(disk: &D, config: &Config, identity: Identity) -> Result<
         cluster_id: identity.cluster_id,
         ..config.state.clone()
     };
-    StateMachine::open(disk.clone(), &path, state).map_err(|source| OpenError::Database {
-        path,
-        source: source.into(),
-    })
+    StateMachine::open(disk.clone(), &path, state).map_err(|source| OpenError::database(&path, source))
 }
 
 fn check_identity(config: &Config, found: Identity) -> Result<(), OpenError> {

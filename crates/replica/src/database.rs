@@ -61,14 +61,7 @@ pub(crate) struct Database<D: Disk> {
 
 impl<D: Disk> Database<D> {
     /// `snapshot_index` is that of the last `.snap` file.
-    pub fn new(
-        config: Arc<Config>,
-        disk: D,
-        snapshotter: Snapshotter<D>,
-        snapshot_index: u64,
-        committed: u64,
-        now: Uptime,
-    ) -> Database<D> {
+    pub fn new(config: Arc<Config>, disk: D, snapshotter: Snapshotter<D>, snapshot_index: u64, now: Uptime) -> Self {
         Database {
             commits: Commits::new(config.clone(), now),
             config,
@@ -81,7 +74,7 @@ impl<D: Disk> Database<D> {
             snapshots: Snapshots::after(snapshot_index),
             compaction: Compaction::default(),
             defragmentation: Defragmentation::default(),
-            quota: Quota::new(committed),
+            quota: Quota::default(),
         }
     }
 
@@ -104,11 +97,9 @@ impl<D: Disk> Database<D> {
     ) {
         match action {
             Action::BeyondQuota { cost_bytes } => {
-                let step = self
-                    .quota
-                    .space
-                    .judge_overdraft(&self.facts(node, state), Some(*cost_bytes), now);
-                return self.take_steps(step, node, state, out, now);
+                let facts = self.facts(node, state);
+                let step = self.quota.space.judge_overdraft(&facts, Some(*cost_bytes), now);
+                return self.take_steps(Vec::from_iter(step), node.id(), state, out, now);
             }
             Action::CompactionScheduled { is_physical, .. } => {
                 self.compaction.is_physical |= is_physical;
@@ -118,7 +109,10 @@ impl<D: Disk> Database<D> {
             Action::ClusterVersionChanged { from, to } => {
                 self.snapshots.is_forced |= from.as_ref().is_some_and(|from| to < from)
             }
-            Action::AlarmsChanged => self.observe_alarms(Source::Log, node, state, out, now),
+            Action::AlarmsChanged => {
+                let steps = self.alarm_steps(Source::Log, node.id(), state, now);
+                self.take_steps(steps, node.id(), state, out, now);
+            }
             Action::DowngradeChanged | Action::MembersChanged | Action::AuthChanged => {}
         }
         self.commits.has_cluster_change = true;
@@ -235,7 +229,8 @@ impl<D: Disk> Database<D> {
             // This makes the rename durable.
             disk.sync_dir(&directory).map_err(Fatal::io("syncing", &directory))?;
             let loaded = observe(observer.as_deref(), Work::Restore, || job.run());
-            Ok(JobResult::Loaded(Box::new(loaded.map_err(Fatal::database(&path))?)))
+            let loaded = loaded.map_err(|error| Fatal::database(&path, error))?;
+            Ok(JobResult::Loaded(Box::new(loaded)))
         }));
         Ok(())
     }
@@ -250,7 +245,7 @@ impl<D: Disk> Database<D> {
             return Err(Fatal::ReceivedDatabase { path, applied, index });
         }
 
-        state.restore(loaded).map_err(Fatal::database(&path))?;
+        state.restore(loaded).map_err(|error| Fatal::database(&path, error))?;
         if mutant::planted(Bug::DeleteIncomingSnapshot) {
             self.snapshotter.remove_leftovers(index)?;
         }

@@ -232,3 +232,49 @@ impl Durability {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn response_waits_for_everything_that_it_may_acknowledge() {
+        // The log has term 2 and a vote for member 3.
+        for (change, (term, vote, commit), entries, has_earlier_job, expected) in [
+            ("nothing", (0, 0, 0), 0, false, "sent"),
+            ("nothing", (0, 0, 0), 0, true, "waits"),
+            ("commit index", (2, 3, 9), 0, false, "sent"),
+            ("commit index", (2, 3, 9), 0, true, "waits"),
+            ("entries", (0, 0, 0), 1, false, "waits"),
+            ("vote", (2, 4, 0), 0, false, "waits"),
+            ("term", (3, 3, 0), 0, false, "waits"),
+        ] {
+            let (mut node, mut out) = (Node::with_state().0, Outbox::default());
+            let mut durability = Durability::new(HardState {
+                term: 2,
+                vote: 3,
+                commit: 0,
+            });
+            if has_earlier_job {
+                durability.create_job(PersistJob::default(), &mut out);
+            }
+            let (entries, responses) = (vec![Entry::default(); entries], vec![Message::default()]);
+            let message = Message {
+                term,
+                vote,
+                commit,
+                entries,
+                responses,
+                ..Message::default()
+            };
+            durability.store(message, &mut node, &mut out).unwrap();
+
+            let found = match (out.messages.len(), out.outputs.back()) {
+                (1, None) => "sent",
+                (0, Some(Output::Persist(job))) if job.responses.len() == 1 => "waits",
+                other => panic!("{change}: {other:?}"),
+            };
+            assert_eq!(found, expected, "{change}, after another job: {has_earlier_job}");
+        }
+    }
+}

@@ -121,6 +121,11 @@ pub enum OpenError {
 }
 
 impl OpenError {
+    pub(crate) fn database(path: &Path, source: impl Into<state_machine::OpenError>) -> OpenError {
+        let (path, source) = (path.to_owned(), Box::new(source.into()));
+        OpenError::Database { path, source }
+    }
+
     pub(crate) fn io(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OpenError {
         let path = path.to_owned();
         move |source| OpenError::Io { doing, path, source }
@@ -193,12 +198,9 @@ impl Fatal {
         }
     }
 
-    pub(crate) fn database(path: &Path) -> impl FnOnce(state_machine::OpenError) -> Fatal {
-        let path = path.to_owned();
-        move |source| Fatal::Database {
-            path,
-            source: source.into(),
-        }
+    pub(crate) fn database(path: &Path, source: state_machine::OpenError) -> Fatal {
+        let (path, source) = (path.to_owned(), Box::new(source));
+        Fatal::Database { path, source }
     }
 
     pub(crate) fn io(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Fatal {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use disk::Disk;
-use proto::raftpb::{Message, Snapshot};
+use proto::raftpb::{Message, MessageType, Snapshot};
 use raft::tracker::ProgressState;
 use raft::{SnapshotStatus, StorageError};
 use state_machine::{StateMachine, Uptime};
@@ -28,7 +28,7 @@ pub(crate) struct Followers {
     config: Arc<Config>,
     pub transfers: Transfers,
     /// What each follower has announced in its last response to a heartbeat.
-    pub announcements: BTreeMap<u64, Announcement>,
+    announcements: BTreeMap<u64, Announcement>,
     /// For each follower, the size of the entries that its next snapshot replaces.
     replaced_bytes: BTreeMap<u64, u64>,
     /// The applied index at the last compaction of the log in memory.
@@ -44,15 +44,26 @@ impl Followers {
         }
     }
 
-    /// Makes raft request a snapshot for a follower, although the log has its entries.
-    pub fn request_snapshot<D: Disk>(
+    pub fn observe<D: Disk>(&mut self, message: &Message, node: &mut Node<D>, now: Uptime) {
+        let is_response = message.r#type() == MessageType::MsgHeartbeatResp && message.term == node.term();
+        if is_response && node.match_index(message.from).is_some() {
+            node.responded_at.insert(message.from, now);
+            self.announcements.insert(message.from, Announcement::of(message));
+        }
+    }
+
+    /// Makes raft request snapshots for these followers, although the log has their entries.
+    pub fn request_snapshots<D: Disk>(
         &mut self,
-        to: u64,
+        ids: Vec<u64>,
         node: &mut Node<D>,
         state: &StateMachine<D>,
     ) -> Result<(), Fatal> {
-        self.offer_snapshot(node, state)?;
-        Ok(node.send_snapshot(to)?)
+        for id in ids {
+            self.offer_snapshot(node, state)?;
+            node.send_snapshot(id)?;
+        }
+        Ok(())
     }
 
     /// Raft offers this snapshot to followers whose entries are discarded.

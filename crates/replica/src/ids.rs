@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use mutant::Bug;
 
 /// Generates ids for requests, leases and read index requests.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct RequestIds {
     prefix: u64,
     suffix: AtomicU64,

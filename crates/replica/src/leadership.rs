@@ -81,23 +81,15 @@ impl Leadership {
         Some(std::mem::replace(&mut self.reported, (leader, term)).0)
     }
 
-    pub fn hand_over_if_stalled<D: Disk>(
-        &mut self,
-        obstacles: &Obstacles,
-        node: &mut Node<D>,
-        now: Uptime,
-    ) -> Result<(), Fatal> {
-        self.handover.tick(&self.config, obstacles, node, now)
-    }
-
-    /// Advances raft's timers.
     pub fn tick<D: Disk>(
         &mut self,
-        backlogs: &Backlogs,
+        obstacles: &Obstacles,
         node: &mut Node<D>,
         state: &StateMachine<D>,
         now: Uptime,
     ) -> Result<(), Fatal> {
+        self.handover.tick(obstacles, node, now)?;
+        let backlogs = obstacles.backlogs;
         if !self.delays_election(backlogs, node) {
             node.tick()?;
         }

@@ -80,10 +80,7 @@ fn read_database<D: Disk>(disk: &D, config: &Config) -> Result<Option<(u64, Memb
     if !disk.exists(&path).map_err(OpenError::io("looking for", &path))? {
         return Ok(None);
     }
-    let unreadable = |source| OpenError::Database {
-        path: path.clone(),
-        source: Box::new(source),
-    };
+    let unreadable = |source: state_machine::OpenError| OpenError::database(&path, source);
     let database = Preview::open(disk.clone(), &path, &config.state).map_err(unreadable)?;
     // Our etcdutl writes checksums too, but does not name the directory.
     if database.has_checksums() && stored_incarnation(disk, config)?.is_some() {

@@ -125,3 +125,31 @@ pub(crate) fn ignore_rejection(result: Result<(), raft::Error>) -> Result<(), Fa
         _ => Ok(()),
     }
 }
+
+#[cfg(test)]
+impl Node<disk::MemoryDisk> {
+    /// A follower with the ID 1 and an empty log, and its empty state.
+    pub(crate) fn with_state() -> (Self, StateMachine<disk::MemoryDisk>) {
+        let (disk, config) = (disk::MemoryDisk::new(1), state_machine::Config::default());
+        let log = Log::new(
+            raft::MemoryStorage::new(),
+            Default::default(),
+            disk.clone(),
+            "/".into(),
+            config.account.clone(),
+        );
+        let raft_config = raft::Config {
+            id: 1,
+            election_tick: 10,
+            heartbeat_tick: 1,
+            async_storage_writes: true,
+            ..Default::default()
+        };
+        let node = Node {
+            raft: RawNode::new(raft_config, log).unwrap(),
+            election_timeout: Duration::from_secs(1),
+            responded_at: BTreeMap::new(),
+        };
+        (node, StateMachine::open(disk, "/db".as_ref(), config).unwrap())
+    }
+}

@@ -273,3 +273,31 @@ impl Origins {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_stay_apart_while_an_origin_may_have_a_majority() {
+        use Origin::{Empty, Restored, Unchecked};
+        for (first_members, peers, stays_apart) in [
+            (3, vec![], true),
+            (3, vec![Empty], true),
+            (3, vec![Empty, Empty], true),
+            (3, vec![Empty, Unchecked], true),
+            (3, vec![Empty, Restored(4)], false),
+            (2, vec![Empty], false),
+            (5, vec![Empty, Empty, Restored(3), Restored(4)], false),
+        ] {
+            let origins = Origins {
+                config: Arc::default(),
+                own: Restored(3),
+                first_members,
+                peers: (2..).zip(peers.clone()).collect(),
+                leader_changed_at: Uptime::ZERO,
+            };
+            assert_eq!(origins.may_have_majority(), stays_apart, "{peers:?} of {first_members}");
+        }
+    }
+}

@@ -35,7 +35,7 @@ pub(crate) enum Gate {
     Closed,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Proposer {
     config: Arc<Config>,
     pub ids: Arc<RequestIds>,
@@ -54,26 +54,15 @@ pub(crate) struct Proposer {
 
 impl Proposer {
     pub fn new(config: Arc<Config>, ids: Arc<RequestIds>) -> Proposer {
-        Proposer {
-            config,
-            ids,
-            proposals: Proposals::default(),
-            is_blocked: false,
-            binding_term: 0,
-            doubtful_since: None,
-            purposes: BTreeMap::new(),
-            results: Vec::new(),
-        }
+        let empty = Proposer::default();
+        Proposer { config, ids, ..empty }
     }
 
     pub fn queue_for_client(&mut self, proposal: Proposal, now: Uptime) {
         let timeout = now + self.config.request_timeout();
         let deadline = proposal.deadline.map_or(timeout, |deadline| deadline.min(timeout));
-        let scope = if proposal.is_awaited {
-            Scope::Awaited(proposal.id)
-        } else {
-            Scope::Unattended
-        };
+        let awaited = proposal.is_awaited.then_some(proposal.id);
+        let scope = awaited.map_or(Scope::Unattended, Scope::Awaited);
         self.proposals.push(proposal.data, scope, deadline);
     }
 
@@ -126,6 +115,14 @@ impl Proposer {
         if extensions::accepts_bound_proposals(message) {
             self.binding_term = self.binding_term.max(message.term);
         }
+    }
+
+    /// Takes what raft has committed. A snapshot may contain any proposal in flight, so retrying one could apply it twice.
+    pub fn observe_ready(&mut self, ready: &raft::Ready) {
+        if ready.snapshot.is_some() {
+            self.proposals.observe_snapshot();
+        }
+        self.proposals.observe_committed(&ready.committed_entries);
     }
 
     pub fn observe_leader_loss(&mut self) {

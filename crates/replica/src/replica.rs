@@ -20,7 +20,7 @@ use state_machine::{StateMachine, Uptime};
 use self::round::Round;
 use crate::applier::{Applier, LeaseEntries};
 use crate::backlogs::Backlogs;
-use crate::bootstrap::{self, MemberStorage};
+use crate::bootstrap;
 use crate::config::{Config, Identity, Incarnation};
 use crate::database::{Database, Pressure};
 use crate::durability::Durability;
@@ -28,7 +28,7 @@ use crate::duties::Duties;
 use crate::error::{Fatal, OpenError};
 use crate::followers::Followers;
 use crate::ids::RequestIds;
-use crate::io::{JobResult, Outbox, Output};
+use crate::io::{Outbox, Output};
 use crate::leadership::Leadership;
 use crate::log::Log;
 use crate::node::Node;
@@ -73,18 +73,9 @@ impl<D: Disk> Replica<D> {
     /// # Errors
     /// See [`OpenError`]. After an error the data directory can still be opened.
     pub fn open(disk: D, config: Config, now: Uptime) -> Result<(Replica<D>, LogWriter<D>), OpenError> {
-        let MemberStorage {
-            identity,
-            wal,
-            snapshotter,
-            state,
-            log,
-            catalog,
-            applied,
-            members,
-            incarnation,
-        } = bootstrap::open(&disk, &config)?;
-        let config = Arc::new(config);
+        let stored = bootstrap::open(&disk, &config)?;
+        let (identity, state, log, config) = (stored.identity, stored.state, stored.log, Arc::new(config));
+        let applied = state.applied().index;
 
         let raft_config = raft::Config {
             id: identity.member_id,
@@ -105,31 +96,29 @@ impl<D: Disk> Replica<D> {
             ..raft::Config::default()
         };
 
-        let origins = Origins::read(config.clone(), &state, &log).map_err(|source| OpenError::Database {
-            path: config.database(),
-            source: Box::new(source.into()),
-        })?;
+        let origins = Origins::read(config.clone(), &state, &log);
+        let origins = origins.map_err(|source| OpenError::database(&config.database(), source))?;
 
-        let (snapshot_index, stored) = (log.first_index() - 1, *log.hard_state());
+        let (snapshot_index, hard_state) = (log.first_index() - 1, *log.hard_state());
         // Renewals wait for unapplied entries that concern their lease, including those from before the restart.
         let mut lease_entries = LeaseEntries::new(state.leases().clone());
         let entries = log.entries(log.first_index(), log.last_index() + 1, u64::MAX);
         let entries = entries.map_err(raft::Error::from)?;
         lease_entries.append(&entries);
-        lease_entries.applied(state.applied().index);
+        lease_entries.applied(applied);
 
         let account = config.state.account.clone();
-        let log = Log::new(log, catalog, disk.clone(), config.wal_dir(), account);
+        let log = Log::new(log, stored.catalog, disk.clone(), config.wal_dir(), account);
         let mut node = Node {
             raft: RawNode::new(raft_config, log)?,
             election_timeout: config.election_timeout(),
             responded_at: Default::default(),
         };
-        let writer = LogWriter::new(wal, snapshotter.clone(), &config);
+        let writer = LogWriter::new(stored.wal, stored.snapshotter.clone(), &config);
         let ids = Arc::new(RequestIds::new(identity.member_id, config.first_request_id));
 
         let (mut out, mut followers) = (Outbox::default(), Followers::new(config.clone(), applied));
-        let mut database = Database::new(config.clone(), disk, snapshotter, snapshot_index, stored.commit, now);
+        let mut database = Database::new(config.clone(), disk, stored.snapshotter, snapshot_index, now);
         followers.discard_legacy_entries(&entries, &mut node, &state)?;
         database.resume_quota(&node, &state, &mut out, now);
         if state.membership().is_removed(identity.member_id) {
@@ -139,12 +128,12 @@ impl<D: Disk> Replica<D> {
         let replica = Replica {
             opened: Opened {
                 identity,
-                incarnation,
-                members,
+                incarnation: stored.incarnation,
+                members: stored.members,
             },
             round: Round::default(),
             backlogs: Backlogs::new(config.clone()),
-            durability: Durability::new(stored),
+            durability: Durability::new(hard_state),
             proposer: Proposer::new(config.clone(), ids.clone()),
             applier: Applier::new(ids, config.observer.clone(), lease_entries),
             leadership: Leadership::new(config.clone(), &node),
@@ -169,15 +158,6 @@ impl<D: Disk> Replica<D> {
         // A received database has replaced the file, and is newer than everything that was applied.
         if self.database.is_loading() {
             return Ok(());
-        }
-        // The last round may have started a commit that no thread has taken yet.
-        for output in self.out.outputs.drain(..) {
-            if let Output::Database(job) = output
-                && job.is_commit
-                && let JobResult::Committed(committed) = job.run().map_err(Fatal::at_close)?.result
-            {
-                self.state.finish(committed);
-            }
         }
         if self.state.backend().is_committing() {
             return Err(Fatal::Uncommitted { is_disk_full: false });

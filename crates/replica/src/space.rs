@@ -39,6 +39,10 @@ pub(crate) use self::resources::is_compacted_by_kubernetes;
 
 /// The share that the largest writes leave to smaller ones. It falls with the logarithm of the size, to 0.
 const RESERVE_PERCENT: u64 = 5;
+const _: () = assert!(
+    SHORT_PERCENT + RESERVE_PERCENT < 100,
+    "no write waits before room is being made"
+);
 const LARGEST_WRITE_BYTES: u64 = 1 << 20;
 const SMALL_WRITE_BYTES: u64 = 4 << 10;
 
@@ -344,3 +348,6 @@ impl Space {
         usage.is_settled && is_short && facts.may_cut
     }
 }
+
+#[cfg(test)]
+mod tests;

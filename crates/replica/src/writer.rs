@@ -20,7 +20,7 @@ use wal::{Change, Snapshotter, Wal};
 
 use crate::config::Config;
 use crate::error::Fatal;
-use crate::observer::{Observer, Work};
+use crate::observer::{Observer, Work, observe};
 
 /// Data to make durable.
 #[derive(Debug, Default)]
@@ -240,21 +240,18 @@ impl<D: Disk> LogWriter<D> {
     }
 
     fn save_snapshot(&mut self, snapshot: &Snapshot) -> Result<(), Fatal> {
-        if let Some(observer) = &self.observer {
-            observer.started(Work::SaveSnapshot);
-        }
-        self.snapshotter.save(snapshot)?;
-        let metadata = snapshot.metadata.clone().unwrap_or_default();
-        self.wal.save_snapshot(&walpb::Snapshot {
-            index: Some(metadata.index),
-            term: Some(metadata.term),
-            conf_state: metadata.conf_state,
-        })?;
-        self.recorded = index_of(snapshot);
-        if let Some(observer) = &self.observer {
-            observer.finished(Work::SaveSnapshot);
-        }
-        Ok(())
+        let observer = self.observer.as_deref();
+        observe(observer, Work::SaveSnapshot, || {
+            self.snapshotter.save(snapshot)?;
+            let metadata = snapshot.metadata.clone().unwrap_or_default();
+            self.wal.save_snapshot(&walpb::Snapshot {
+                index: Some(metadata.index),
+                term: Some(metadata.term),
+                conf_state: metadata.conf_state,
+            })?;
+            self.recorded = index_of(snapshot);
+            Ok(())
+        })
     }
 
     fn release_before(&mut self, snapshot: &Snapshot) -> Result<(), Fatal> {

@@ -48,7 +48,7 @@ fn fails_while_a_commit_hangs() {
 }
 
 #[test]
-fn runs_a_commit_that_was_not_polled() {
+fn commits_although_a_round_is_due() {
     let (mut world, id) = member();
     let now = world.now;
     world.node(id).replica.feed(Input::TakeSnapshot, now).unwrap();

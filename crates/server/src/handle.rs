@@ -25,12 +25,12 @@ use disk::RealDisk;
 use parking_lot::RwLock;
 use proto::etcdserverpb::{AlarmMember, Member};
 use proto::raftpb::Message;
-use replica::RequestIds;
 use replica::state_machine::{FileView, Uptime};
+use replica::{Input, RequestIds};
 use tokio::sync::{oneshot, watch};
 
 pub use self::command::Command;
-pub(crate) use self::command::{CommandSender, CommandSignal};
+pub(crate) use self::command::{CommandSender, CommandSignal, Done};
 pub use self::encoded::EncodedRequest;
 pub use self::reply::{Completion, ConnectionReply, Reply};
 pub use self::snapshot::Database;
@@ -97,7 +97,7 @@ impl Handle {
     pub fn confirm_read(&self, id: u64, inbox: &Arc<Inbox<Completion>>) {
         let reply = Reply::Connection(ConnectionReply::read(inbox.clone(), id, self.reply_expiry()));
         // If the run loop has ended, dropping the command is the response.
-        self.send(Command::ReadBarrier { reply }).ok();
+        self.send(Command::ReadBarrier(reply)).ok();
     }
 
     /// By then, connections have stopped waiting.
@@ -109,11 +109,7 @@ impl Handle {
     /// this member has applied everything that was committed by then.
     pub async fn read_barrier(&self) -> Result<(), Error> {
         let started = Instant::now();
-        let result = self
-            .request(|reply| Command::ReadBarrier {
-                reply: Reply::Task(reply),
-            })
-            .await;
+        let result = self.request(|reply| Command::ReadBarrier(Reply::Task(reply))).await;
         result.inspect_err(|error| self.count_failed_read(started, error))
     }
 
@@ -139,7 +135,7 @@ impl Handle {
         if self.shared.status.applied.load(Ordering::Acquire) >= index {
             return Ok(());
         }
-        self.request(|reply| Command::WaitApplied { index, reply }).await
+        self.request(|reply| Command::WaitApplied(index, reply)).await
     }
 
     /// A new id for a request or a lease, unique in the cluster even across restarts (etcd pkg/idutil/id.go).
@@ -227,21 +223,16 @@ impl Handle {
             return Err(Error::NotLeader);
         }
         let membership = self.membership();
-        if !membership
-            .members
-            .iter()
-            .any(|member| member.id == target && !member.is_learner)
-        {
-            return Err(Error::BadLeaderTransferee);
-        }
-        Ok(())
+        let member = membership.members.iter().find(|member| member.id == target);
+        let is_voter = member.is_some_and(|member| !member.is_learner);
+        is_voter.then_some(()).ok_or(Error::BadLeaderTransferee)
     }
 
     /// Transfers leadership to `target` and waits until this member sees it as the leader.
     pub async fn transfer_leader(&self, target: u64) -> Result<(), Error> {
         self.check_transfer(target)?;
         let mut leadership = self.leadership();
-        self.send(Command::TransferLeader { target })?;
+        self.send(Command::Feed(Input::TransferLeader(target)))?;
         // etcd polls at the heartbeat interval within its request timeout; the watch channel wakes at once.
         let transferred = leadership.wait_for(|now| now.leader == target);
         match tokio::time::timeout(self.shared.limits.request_timeout, transferred).await {
@@ -254,36 +245,34 @@ impl Handle {
     /// Waits until a quorum has confirmed that this member still led after a time of the run loop's clock. Unlike
     /// [`Handle::read_barrier`], it does not wait for entries to be applied.
     pub async fn confirm_leadership(&self, after: Uptime) -> Result<(), Error> {
-        self.request(|reply| Command::ConfirmLeadership { after, reply }).await
+        self.request(|reply| Command::ConfirmLeadership(after, reply)).await
     }
 
     /// Succeeds if a learner's log is close enough to the leader's for a promotion: match ≥ 90 % (etcd
     /// etcdserver/server.go isLearnerReady). On [`Error::NotLeader`] forward the request.
     pub async fn check_learner_ready(&self, id: u64) -> Result<(), Error> {
-        self.request(|reply| Command::CheckLearnerReady { id, reply }).await
+        self.request(|reply| Command::CheckLearnerReady(id, reply)).await
     }
 
     /// Returns unused space of the backend to the file system, in small steps interleaved with other work.
     pub async fn defragment(&self) -> Result<(), Error> {
-        self.request_without_timeout(|reply| Command::Defragment { reply })
-            .await
+        self.request_without_timeout(Command::Defragment).await
     }
 
     /// A consistent, durable and immutable view of the current database. Reading it blocks: stay off the async threads.
     pub async fn snapshot(&self) -> Result<FileView<RealDisk>, Error> {
-        self.request(|reply| Command::Snapshot { reply }).await
+        self.request(Command::Snapshot).await
     }
 
-    /// Reports the server versions of all members (`GET /version`), `None` for those that did not respond. The leader
-    /// derives the cluster version from them.
-    pub fn report_versions(&self, versions: Vec<(u64, Option<String>)>) {
-        self.send(Command::Versions(versions)).ok();
+    /// Tells the replica what has been observed of its peers.
+    pub fn report(&self, input: Input<RealDisk>) {
+        self.send(Command::Feed(input)).ok();
     }
 
     /// Hands a message from a peer to raft.
     pub fn deliver(&self, message: Message) -> Result<(), Error> {
         self.check_addresses(&message)?;
-        self.send(Command::Deliver(message))
+        self.send(Command::Feed(Input::Message(message)))
     }
 
     /// Rejects messages that are addressed to another member or come from a removed one.
@@ -295,21 +284,6 @@ impl Handle {
             return Err(Error::RemovedMember);
         }
         Ok(())
-    }
-
-    /// Reports that a peer is unreachable or that messages to it were dropped.
-    pub fn report_unreachable(&self, member_id: u64) {
-        self.send(Command::Unreachable(member_id)).ok();
-    }
-
-    /// Reports that a peer's process appears to have exited.
-    pub fn report_gone(&self, member_id: u64) {
-        self.send(Command::PeerGone(member_id)).ok();
-    }
-
-    /// Reports whether a snapshot was sent to a peer.
-    pub fn report_snapshot(&self, member_id: u64, ok: bool) {
-        self.send(Command::SnapshotSent { member_id, ok }).ok();
     }
 
     /// Since when a peer has been reachable without interruption.
@@ -327,27 +301,21 @@ impl Handle {
     }
 
     /// Sends a command that depends on no other member and awaits the reply without a timeout, as etcd does.
-    async fn request_without_timeout(
-        &self,
-        command: impl FnOnce(oneshot::Sender<Result<(), Error>>) -> Command,
-    ) -> Result<(), Error> {
+    async fn request_without_timeout(&self, command: impl FnOnce(Done) -> Command) -> Result<(), Error> {
         let (reply, response) = oneshot::channel();
         self.send(command(reply))?;
         response.await.map_err(|_| Error::Stopped)?
     }
 
     /// Sends a command and awaits the reply within the request timeout.
-    async fn request<T>(&self, command: impl FnOnce(oneshot::Sender<Result<T, Error>>) -> Command) -> Result<T, Error> {
+    async fn request<T>(&self, command: impl FnOnce(Done<T>) -> Command) -> Result<T, Error> {
         let started = Instant::now();
         let result = self.reply_in_time(command).await;
         result.unwrap_or_else(|| Err(self.timeout_error(started)))
     }
 
     /// As [`Handle::request`], but returns `None` after the request timeout.
-    async fn reply_in_time<T>(
-        &self,
-        command: impl FnOnce(oneshot::Sender<Result<T, Error>>) -> Command,
-    ) -> Option<Result<T, Error>> {
+    async fn reply_in_time<T>(&self, command: impl FnOnce(Done<T>) -> Command) -> Option<Result<T, Error>> {
         let (reply, response) = oneshot::channel();
         // If the run loop has ended, dropping the command is the response.
         self.send(command(reply)).ok();

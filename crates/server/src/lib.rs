@@ -26,3 +26,4 @@ pub mod start;
 pub mod tls;
 
 pub use launch::run as run_server;
+pub use replica::SHORT_PERCENT;

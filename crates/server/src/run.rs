@@ -117,7 +117,6 @@ pub fn start(
 
     let (exit, exited) = oneshot::channel();
     let mut run_loop = RunLoop {
-        tick: replica.config().tick,
         next_tick: Instant::now(),
         started: Instant::now(),
         early_election: settings.early_election,
@@ -242,7 +241,6 @@ struct RunLoop {
     database: mpsc::Sender<DatabaseJob<RealDisk>>,
     /// Database jobs that have not finished.
     database_jobs: Arc<AtomicUsize>,
-    tick: Duration,
     next_tick: Instant,
     started: Instant,
     /// An early election is still possible.
@@ -322,18 +320,14 @@ impl RunLoop {
     }
 
     fn tick(&mut self, now: Instant) -> Result<(), Fatal> {
-        let late = now.duration_since(self.next_tick);
-        if late > self.tick && self.replica.is_leader() {
+        let (tick, late) = (self.shared.limits.tick, now.duration_since(self.next_tick));
+        if late > tick && self.replica.is_leader() {
             self.settings.metrics.heartbeat_failures.inc();
-            log_messages::heartbeat_late(self.tick, late);
+            log_messages::heartbeat_late(tick, late);
         }
 
         // Missed ticks are skipped: a pause of this process is no reason for an election.
-        self.next_tick = if late > self.tick {
-            now + self.tick
-        } else {
-            self.next_tick + self.tick
-        };
+        self.next_tick = if late > tick { now } else { self.next_tick } + tick;
         self.feed(Input::Tick)?;
         self.tick_room(now)?;
 
@@ -415,12 +409,10 @@ impl RunLoop {
     }
 
     fn publish_database_size(&self) {
-        let status = &self.shared.status;
-        let backend = self.replica.state().backend();
-        status.db_size.store(backend.size() as i64, Ordering::Relaxed);
-        status
-            .db_size_in_use
-            .store(backend.size_in_use() as i64, Ordering::Relaxed);
+        let (status, backend) = (&self.shared.status, self.replica.state().backend());
+        let (size, in_use) = (backend.size() as i64, backend.size_in_use() as i64);
+        status.db_size.store(size, Ordering::Relaxed);
+        status.db_size_in_use.store(in_use, Ordering::Relaxed);
         let open_reads = backend.db().open_reads() as i64;
         self.settings.metrics.open_read_transactions.set(open_reads);
         let quota = match self.replica.state().config().quota {

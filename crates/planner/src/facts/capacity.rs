@@ -11,8 +11,8 @@ use crate::vocabulary::state::{Member, MemberReport};
 /// Six log segments of 64 MB, the log that a recovery creates beside them, and the file system's own structures.
 const LOG_BYTES: u64 = 512 << 20;
 const OVERSHOOT_BYTES: u64 = 16 << 20;
-/// NOSPACE is disarmed if every member is charged less than this share of its quota.
-pub const SHORT_PERCENT: u32 = mutant::quota::SHORT_PERCENT as u32;
+/// NOSPACE is disarmed if every member is charged less than this share of its quota. Members have the same threshold.
+pub const SHORT_PERCENT: u32 = 90;
 /// `StorageReady` turns `False` at this share of the quota, in percent.
 pub(crate) const QUOTA_NEARLY_USED_PERCENT: u32 = 85;
 

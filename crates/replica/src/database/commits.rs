@@ -39,7 +39,7 @@ pub(crate) struct Commits {
     started: Uptime,
     finished: Uptime,
     /// The members, versions, alarms or users have changed since the last commit.
-    pub has_cluster_change: bool,
+    pub(super) has_cluster_change: bool,
     /// The size of the records among those that a compaction has deleted since the last commit.
     pub(super) surviving_bytes: u64,
     /// Compactions that are finished in memory, and those that the commit in progress makes durable.

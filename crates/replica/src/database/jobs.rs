@@ -4,10 +4,11 @@
 //! - At most one job of each kind waits for the thread, which takes them in order. So no kind starves another.
 //! - Nothing holds back a received database, a commit, or work that a write or a client waits for.
 
+use std::cell::Cell;
+
 use disk::Disk;
 use mutant::Bug;
 use mutant::failpoint::{self, Point};
-use parking_lot::Mutex;
 use state_machine::mvcc::CompactJob;
 use state_machine::{StateMachine, Uptime};
 
@@ -56,10 +57,8 @@ impl<D: Disk> Database<D> {
             committed_bytes,
             is_settled,
         });
-        let (starts, file) = (
-            self.quota.space.starts_measuring(&File::of(state), basis),
-            state.backend().db().clone(),
-        );
+        let starts = self.quota.space.starts_measuring(&File::of(state), basis);
+        let file = state.backend().db().clone();
         starts.then(|| Box::new(move || Ok(JobResult::Measured(file.free_space()))) as _)
     }
 
@@ -118,18 +117,15 @@ impl<D: Disk> Database<D> {
             return None;
         }
         let has_snapshot = state.backend().db().has_open_stream();
-        if !self.compaction.is_physical && self.quota.space.postpones_compaction(&File::of(state), has_snapshot) {
+        let is_postponed = self.quota.space.postpones_compaction(&File::of(state), has_snapshot);
+        if is_postponed && !self.compaction.is_physical {
             return None;
         }
-        let (job, observer) = (
-            Mutex::new(Some(state.compact_job(items)?)),
-            self.config.observer.clone(),
-        );
+        let job = Cell::new(Some(state.compact_job(items)?));
+        let observer = self.config.observer.clone();
         Some(Box::new(move || {
             // Running consumes the job, so a second call has no result.
-            let result = observe(observer.as_deref(), Work::Compact, || {
-                job.lock().take().map(CompactJob::run)
-            });
+            let result = observe(observer.as_deref(), Work::Compact, || job.take().map(CompactJob::run));
             Ok(JobResult::Compacted(result.transpose()?.map(Box::new)))
         }))
     }
@@ -148,12 +144,9 @@ impl<D: Disk> Database<D> {
         // the member.
         Some(Box::new(move || {
             failpoint::reach(Point::BeforeDefragmentStep);
-            let step = file
-                .compact_step(pages)
-                .inspect(|_| failpoint::reach(Point::AfterDefragmentStep));
-            Ok(JobResult::Defragmented(
-                step.map(|step| step.done).map_err(|error| error.to_string()),
-            ))
+            let step = file.compact_step(pages).map_err(|error| error.to_string());
+            failpoint::reach(Point::AfterDefragmentStep);
+            Ok(JobResult::Defragmented(step.map(|step| step.done)))
         }))
     }
 
@@ -163,6 +156,69 @@ impl<D: Disk> Database<D> {
             is_short_of_room: self.quota.space.is_short(&File::of(state)),
             has_other_work: self.commits.is_compacting(state) || has_snapshot_work || self.log_disk.is_needed,
             must_pause: self.quota.is_disk_full || state.backend().db().has_open_stream(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn jobs_start_in_their_order() {
+        // One entry has been applied since the last commit.
+        for (demands, millis, expected) in [
+            ("", 4999, ""),
+            ("", 5000, "commit"),
+            ("members", 99, ""),
+            ("members", 100, "commit"),
+            ("snapshot", 0, "commit"),
+            ("snapshot loading", 5000, ""),
+            ("defragmentation", 0, "commit defragment"),
+            ("cut snapshot defragmentation", 0, "cut commit defragment"),
+            ("own-defragmentation", 0, "commit defragment"),
+            ("own-defragmentation snapshot", 0, "commit"),
+            ("own-defragmentation follower", 0, "commit"),
+        ] {
+            let (disk, (mut node, mut state)) = (disk::MemoryDisk::new(1), Node::with_state());
+            let snapshotter = wal::Snapshotter::new(disk.clone(), "/".as_ref());
+            let mut database = Database::new(Default::default(), disk, snapshotter, 0, Uptime::ZERO);
+            let entry = proto::raftpb::Entry {
+                term: 1,
+                index: 1,
+                ..Default::default()
+            };
+            state.apply(&entry, Uptime::ZERO).unwrap();
+            let mut followers = Demand {
+                needs_disk: false,
+                block: None,
+            };
+            for demand in demands.split_whitespace() {
+                match demand {
+                    "members" => database.commits.has_cluster_change = true,
+                    "snapshot" => database.snapshots.is_requested = true,
+                    "loading" => database.loading = Some(9),
+                    "cut" => database.requested_jobs.push_back(Box::new(|| Ok(JobResult::Cut(None)))),
+                    "defragmentation" => database.defragmentation.request_for_client(),
+                    "own-defragmentation" => _ = database.defragmentation.request_own(false),
+                    "follower" => followers.needs_disk = true,
+                    other => panic!("{other}"),
+                }
+            }
+
+            let now = Uptime::from_millis(millis);
+            let jobs = std::iter::from_fn(|| database.next_job(&mut followers, &mut node, &mut state, now));
+            let names = jobs.map(|job| match (job.is_commit(), job.run().unwrap().result) {
+                (true, JobResult::Committed(_)) => "commit",
+                (false, JobResult::Defragmented(_)) => "defragment",
+                (false, JobResult::Cut(_)) => "cut",
+                _ => "other",
+            });
+            assert_eq!(
+                names.collect::<Vec<_>>().join(" "),
+                expected,
+                "{demands}, after {millis} ms"
+            );
         }
     }
 }

@@ -38,18 +38,11 @@ pub(crate) struct Quota {
     pub is_disk_full: bool,
     /// The member is catching up until it has applied this entry.
     backlog_end: u64,
-    pub cut_proposed_at: Option<Uptime>,
-    pub alarm_proposed_at: Option<Uptime>,
+    cut_proposed_at: Option<Uptime>,
+    alarm_proposed_at: Option<Uptime>,
 }
 
 impl Quota {
-    pub(super) fn new(backlog_end: u64) -> Quota {
-        Quota {
-            backlog_end,
-            ..Quota::default()
-        }
-    }
-
     /// A leader that has committed more than it sends has gone on without this member.
     pub fn observe(&mut self, message: &Message) {
         let last_sent = message.index.saturating_add(message.entries.len() as u64);
@@ -58,9 +51,13 @@ impl Quota {
         }
     }
 
-    /// It fails if another compaction was first.
-    pub fn cut_applied<D: Disk>(&mut self, revision: i64, is_accepted: bool, out: &mut Outbox<D>) {
+    pub fn proposal_applied<D: Disk>(&mut self, purpose: Purpose, is_accepted: bool, out: &mut Outbox<D>) {
+        let Purpose::Cut(revision) = purpose else {
+            self.alarm_proposed_at = None;
+            return;
+        };
         self.cut_proposed_at = None;
+        // It fails if another compaction was first.
         if is_accepted {
             out.push(Output::Space(SpaceEvent::HistoryCut { revision }));
         }
@@ -116,11 +113,9 @@ impl<D: Disk> Database<D> {
 
     /// Runs before the first write. Without the file of refusals, the member only has to count again.
     pub fn resume_quota(&mut self, node: &Node<D>, state: &StateMachine<D>, out: &mut Outbox<D>, now: Uptime) {
-        match self
-            .disk
-            .read_file(&self.config.refused_prefixes())
-            .and_then(refusals::decode)
-        {
+        self.quota.backlog_end = node.storage().recent.hard_state().commit;
+        let content = self.disk.read_file(&self.config.refused_prefixes());
+        match content.and_then(refusals::decode) {
             Ok(refused) if refused.is_empty() => {}
             Ok(refused) => {
                 out.push(Output::Space(SpaceEvent::Refused(refused.keys().cloned().collect())));
@@ -136,36 +131,35 @@ impl<D: Disk> Database<D> {
         } else {
             Source::Restore
         };
-        self.observe_alarms(source, node, state, out, now);
+        let steps = self.alarm_steps(source, node.id(), state, now);
+        self.take_steps(steps, node.id(), state, out, now);
     }
 
     /// Runs on every tick, and after every measurement.
     pub(super) fn manage_space(&mut self, node: &Node<D>, state: &StateMachine<D>, out: &mut Outbox<D>, now: Uptime) {
         if !self.is_loading() {
-            let steps = self.quota.space.decide(&self.facts(node, state), &state.reader(), now);
-            self.take_steps(steps, node, state, out, now);
-            self.observe_alarms(Source::Log, node, state, out, now);
+            let mut steps = self.quota.space.decide(&self.facts(node, state), &state.reader(), now);
+            steps.extend(self.alarm_steps(Source::Log, node.id(), state, now));
+            self.take_steps(steps, node.id(), state, out, now);
             self.claim_pages_from_watchers(state);
         }
     }
 
-    pub(super) fn observe_alarms(
+    pub(super) fn alarm_steps(
         &mut self,
         source: Source,
-        node: &Node<D>,
+        own_id: u64,
         state: &StateMachine<D>,
-        out: &mut Outbox<D>,
         now: Uptime,
-    ) {
+    ) -> Vec<Step> {
         let with_owner = |id| match state.membership().member(id) {
-            _ if id == node.id() => (id, Owner::This),
+            _ if id == own_id => (id, Owner::This),
             Some(_) => (id, Owner::Peer),
             None => (id, Owner::Absent),
         };
         let alarms = state.alarms().list(AlarmType::Nospace as i32);
         let raised: Vec<_> = alarms.iter().map(|alarm| with_owner(alarm.member_id)).collect();
-        let steps = self.quota.space.alarms.observe(&raised, source, &File::of(state), now);
-        self.take_steps(steps, node, state, out, now);
+        self.quota.space.alarms.observe(&raised, source, &File::of(state), now)
     }
 
     /// Watchers that are behind keep pages that a compaction has freed, unless writes or a defragmentation need them.
@@ -179,8 +173,8 @@ impl<D: Disk> Database<D> {
 
     pub(super) fn take_steps(
         &mut self,
-        steps: impl IntoIterator<Item = Step>,
-        node: &Node<D>,
+        steps: Vec<Step>,
+        id: u64,
         state: &StateMachine<D>,
         out: &mut Outbox<D>,
         now: Uptime,
@@ -189,12 +183,8 @@ impl<D: Disk> Database<D> {
         let retry_after = 2 * self.config.election_timeout();
         let is_recent = |proposed: Option<Uptime>| proposed.is_some_and(|at| now.saturating_sub(at) <= retry_after);
         let alarm = |action: AlarmAction, member_id, out: &mut Outbox<D>| {
-            let (action, alarm) = (action as i32, AlarmType::Nospace as i32);
-            out.propose(Purpose::Alarm).alarm = Some(AlarmRequest {
-                action,
-                member_id,
-                alarm,
-            });
+            let request = out.propose(Purpose::Alarm).alarm.insert(AlarmRequest::default());
+            (request.action, request.member_id, request.alarm) = (action as i32, member_id, AlarmType::Nospace as i32);
             Some(now)
         };
 
@@ -217,7 +207,7 @@ impl<D: Disk> Database<D> {
                 }
                 Step::Defragment { .. } => {}
                 Step::RaiseAlarm | Step::Disarm { .. } if is_recent(self.quota.alarm_proposed_at) => {}
-                Step::RaiseAlarm => self.quota.alarm_proposed_at = alarm(AlarmAction::Activate, node.id(), out),
+                Step::RaiseAlarm => self.quota.alarm_proposed_at = alarm(AlarmAction::Activate, id, out),
                 Step::Disarm { .. } if !self.config.quota_compaction => {}
                 Step::Disarm { member_id } => {
                     self.quota.alarm_proposed_at = alarm(AlarmAction::Deactivate, member_id, out)

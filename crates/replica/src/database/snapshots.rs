@@ -44,10 +44,8 @@ pub(crate) struct Taken {
 
 impl Snapshots {
     pub(super) fn after(recorded: u64) -> Snapshots {
-        Snapshots {
-            recorded,
-            ..Snapshots::default()
-        }
+        let empty = Snapshots::default();
+        Snapshots { recorded, ..empty }
     }
 
     pub fn request_for_follower(&mut self, message: Message) {

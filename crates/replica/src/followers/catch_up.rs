@@ -13,7 +13,6 @@ use state_machine::account::Fraction;
 use state_machine::{StateMachine, Uptime};
 
 use super::Followers;
-use crate::error::Fatal;
 use crate::log::Demand;
 use crate::node::Node;
 use crate::space::{File, share};
@@ -29,20 +28,16 @@ const FILE_BYTES_PER_ENTRY_BYTE: u64 = 2;
 const AHEAD_SHARE: Fraction = Fraction(1, 4);
 
 impl Followers {
-    /// Runs in every round while the disk is known to be fast, because the reads of a snapshot do not rest.
-    pub fn request_cheaper_snapshots<D: Disk>(
-        &mut self,
-        node: &mut Node<D>,
-        state: &StateMachine<D>,
-        now: Uptime,
-    ) -> Result<(), Fatal> {
-        let followers = node.receiving_followers(now).map(|(id, last, _)| (id, last));
-        let followers = followers.filter(|(id, last)| self.is_snapshot_cheaper(*id, *last, node, state));
-        for (id, last) in followers.collect::<Vec<_>>() {
-            self.replaced_bytes.insert(id, node.storage().stored.bytes_after(last));
-            self.request_snapshot(id, node, state)?;
+    /// The followers for which a snapshot is cheaper than their entries.
+    pub fn far_behind<D: Disk>(&mut self, node: &Node<D>, state: &StateMachine<D>, now: Uptime) -> Vec<u64> {
+        let mut ids = Vec::new();
+        for (id, last, _) in node.receiving_followers(now) {
+            if self.is_snapshot_cheaper(id, last, node, state) {
+                self.replaced_bytes.insert(id, node.storage().stored.bytes_after(last));
+                ids.push(id);
+            }
         }
-        Ok(())
+        ids
     }
 
     /// Whether a follower should get a snapshot instead of the entries after `last`.

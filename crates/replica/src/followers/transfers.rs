@@ -100,3 +100,30 @@ impl Transfers {
         self.retained.retain(|_, log| !selects(log.index, log.until));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn log_is_kept_until_the_receiver_has_caught_up() {
+        // The snapshot ends at index 10, and the entries up to 50 are old.
+        for (has_arrived, acknowledged, retained, may_try_again) in [
+            (true, 0, Some(10), false),
+            (true, 30, Some(30), false),
+            (true, 50, None, true),
+            (false, 30, None, false),
+        ] {
+            let mut transfers = Transfers::default();
+            transfers.started(2, 10);
+            if has_arrived {
+                transfers.succeeded(2, Uptime::MAX);
+            } else {
+                transfers.failed(2, Uptime::ZERO);
+            }
+            transfers.acknowledged(2, acknowledged, 50, Uptime::MAX);
+            let found = (transfers.retained().next(), !transfers.was_tried(2));
+            assert_eq!(found, (retained, may_try_again), "{has_arrived}, {acknowledged}");
+        }
+    }
+}

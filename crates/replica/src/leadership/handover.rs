@@ -94,14 +94,9 @@ impl Tally {
 }
 
 impl Handover {
-    pub fn tick<D: Disk>(
-        &mut self,
-        config: &Config,
-        obstacles: &Obstacles,
-        node: &mut Node<D>,
-        now: Uptime,
-    ) -> Result<(), Fatal> {
-        let (timeout, Backlogs { log, apply, quorum, .. }) = (config.election_ticks, obstacles.backlogs);
+    pub fn tick<D: Disk>(&mut self, obstacles: &Obstacles, node: &mut Node<D>, now: Uptime) -> Result<(), Fatal> {
+        let (Backlogs { log, apply, quorum, .. }, config) = (obstacles.backlogs, &obstacles.backlogs.config);
+        let timeout = config.election_ticks;
         if log.ticks <= timeout / 2 {
             self.log_mark = node.last_index();
         }
@@ -181,4 +176,35 @@ fn successors<D: Disk>(node: &Node<D>, now: Uptime) -> impl Iterator<Item = (u64
             progress.state == ProgressState::Replicate && node.silence(*id, now) <= node.election_timeout
         })
         .map(|(id, progress)| (id, progress.matched))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leader_yields_only_if_the_others_may_do_better() {
+        // Three members. An election timeout has 10 ticks, and the request timeout 70.
+        for (log_ticks, quorum_ticks, (storing, receiving, unknown), yields) in [
+            (9, 0, (2, 0, 0), false),
+            (10, 0, (2, 0, 0), true),
+            (10, 0, (1, 1, 0), true),
+            (10, 0, (1, 0, 1), false),
+            (70, 0, (1, 0, 1), true),
+            (70, 70, (1, 0, 0), false),
+            (0, 69, (0, 0, 2), false),
+            (0, 70, (0, 0, 2), true),
+            (0, 70, (0, 0, 1), false),
+            (0, 70, (0, 1, 1), false),
+        ] {
+            let tally = Tally {
+                quorum: 2,
+                storing,
+                receiving,
+                unknown,
+            };
+            let found = tally.demands_handover(&Config::default(), log_ticks, quorum_ticks);
+            assert_eq!(found, yields, "{log_ticks} and {quorum_ticks} ticks, {tally:?}");
+        }
+    }
 }

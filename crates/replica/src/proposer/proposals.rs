@@ -208,3 +208,58 @@ pub fn request_id(entry: &Entry) -> Option<u64> {
         EntryType::EntryConfChangeV2 => None,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn proposal_is_sent_only_within_its_scope() {
+        let ms = Duration::from_millis;
+        for (scope, leads, millis, is_sent) in [
+            (Scope::Awaited(1), None, 6999, true),
+            (Scope::Awaited(1), Some(5), 7000, false),
+            (Scope::Term(5), Some(5), 0, true),
+            (Scope::Term(5), Some(6), 0, false),
+            (Scope::Term(5), None, 0, false),
+            (Scope::Forwarded(ms(0)), None, 100, true),
+            (Scope::Forwarded(ms(0)), None, 101, false),
+            (Scope::Forwarded(ms(0)), Some(5), 101, true),
+        ] {
+            let mut proposals = Proposals::default();
+            proposals.push(Bytes::new(), scope, ms(7000));
+            proposals.drop_stale(leads, ms(100), ms(millis));
+            assert_eq!(
+                proposals.are_due(5),
+                is_sent,
+                "{scope:?}, leading {leads:?}, after {millis} ms"
+            );
+        }
+    }
+
+    #[test]
+    fn proposal_is_retried_only_if_it_cannot_commit_any_more() {
+        for (bound_to, had_snapshot, committed_term, is_retried) in [
+            (Some(5), false, 5, false),
+            (Some(5), false, 6, true),
+            (Some(5), true, 6, false),
+            (None, false, 6, false),
+        ] {
+            let mut proposals = Proposals::default();
+            proposals.push(Bytes::new(), Scope::Awaited(1), Uptime::MAX);
+            proposals.mark_sent(bound_to);
+            if had_snapshot {
+                proposals.observe_snapshot();
+            }
+            proposals.observe_committed(&[Entry {
+                term: committed_term,
+                ..Entry::default()
+            }]);
+            assert_eq!(
+                proposals.are_due(6),
+                is_retried,
+                "{bound_to:?}, {had_snapshot}, {committed_term}"
+            );
+        }
+    }
+}

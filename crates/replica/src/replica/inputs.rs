@@ -9,7 +9,7 @@ use super::Replica;
 use crate::applier::Batch;
 use crate::database::snapshot_of;
 use crate::error::Fatal;
-use crate::extensions::{Announcement, MSG_BOUND_PROPOSAL};
+use crate::extensions::MSG_BOUND_PROPOSAL;
 use crate::io::{DatabaseReport, Input, Output};
 use crate::leadership::Obstacles;
 use crate::writer::PersistJob;
@@ -21,10 +21,7 @@ impl<D: Disk> Replica<D> {
     /// [`Fatal`]: stop the member. The replica must not be used after one, except for [`crate::Node::resign`].
     pub fn feed(&mut self, input: Input<D>, now: Uptime) -> Result<(), Fatal> {
         let Self { node, state, out, .. } = self;
-        self.round.is_due |= matches!(
-            input,
-            Input::Tick | Input::Database(_) | Input::TakeSnapshot | Input::Defragment
-        );
+        self.round.is_due |= !matches!(input, Input::Message(_) | Input::Propose(_) | Input::Read(_));
         match input {
             Input::Tick => self.tick(now)?,
             Input::Message(message) => self.receive(message, now)?,
@@ -64,13 +61,7 @@ impl<D: Disk> Replica<D> {
     }
 
     fn tick(&mut self, now: Uptime) -> Result<(), Fatal> {
-        let Self {
-            node,
-            state,
-            out,
-            backlogs,
-            ..
-        } = self;
+        let (node, state, out, backlogs) = (&mut self.node, &mut self.state, &mut self.out, &mut self.backlogs);
         // Reads, watchers, snapshots and the scrub find damage on other threads.
         state.backend().ensure_intact()?;
         backlogs.tick(self.durability.queue(), self.applier.is_prefetching, node, state);
@@ -82,23 +73,21 @@ impl<D: Disk> Replica<D> {
             holds_back: self.durability.withheld_change(node).is_some() || backlogs.holds_proposals(node, state),
             has_snapshot_failed: &|id| self.followers.transfers.has_failed(id),
         };
-        self.leadership.hand_over_if_stalled(&obstacles, node, now)?;
+        self.leadership.tick(&obstacles, node, state, now)?;
         self.followers.retry_snapshots(node, now)?;
-        self.leadership.tick(backlogs, node, state, now)?;
 
         self.applier.reads.tick(now);
         self.round.acks.tick(node.term(), &mut out.messages);
         self.round.has_watchers = state.store().watch_hub().has_watchers();
         self.proposer.tick(state.applied().term, node, out, now);
-        let hold = self.followers.hold(node, state, now);
-        self.durability
-            .tick(hold.filter(|_| !self.database.quota.is_disk_full), out);
+        let has_room = !self.database.quota.is_disk_full;
+        let hold = self.followers.hold(node, state, now).filter(|_| has_room);
+        self.durability.tick(hold, out);
 
+        self.database.tick(node, state, out, now);
+        let is_confirmed = self.leadership.evidence.is_current();
+        self.duties.tick(node.is_leader(), is_confirmed, state, out, now);
         self.publish(now);
-        self.database.tick(&self.node, &self.state, &mut self.out, now);
-        let (is_leader, is_confirmed) = (self.is_leader(), self.leadership.evidence.is_current());
-        self.duties
-            .tick(is_leader, is_confirmed, &mut self.state, &mut self.out, now);
         Ok(())
     }
 
@@ -117,17 +106,12 @@ impl<D: Disk> Replica<D> {
         }
 
         let Self { node, state, out, .. } = self;
-        let from = message.from;
-        if kind == MessageType::MsgHeartbeatResp && message.term == node.term() && node.match_index(from).is_some() {
-            node.responded_at.insert(from, now);
-            self.followers.announcements.insert(from, Announcement::of(&message));
-        }
+        self.followers.observe(&message, node, now);
         self.proposer.observe(&message);
         self.origins.record(&message, node.term(), state, out);
         self.database.quota.observe(&message);
-        if self.backlogs.ignores(&message, node.term(), self.durability.queue())
-            || self.origins.refuses(&message, state)
-        {
+        let lacks_memory = self.backlogs.ignores(&message, node.term(), self.durability.queue());
+        if lacks_memory || self.origins.refuses(&message, state) {
             return Ok(());
         }
         node.deliver(message)
@@ -139,7 +123,6 @@ impl<D: Disk> Replica<D> {
             let (batch, is_forced) = (Batch::default(), true);
             self.apply_entries(Batch { is_forced, ..batch }, now)?;
             self.database.load(&snapshot, &self.state)?;
-            self.round.is_due = true;
         }
         Ok(())
     }

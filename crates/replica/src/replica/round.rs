@@ -107,78 +107,64 @@ impl<D: Disk> Replica<D> {
             self.proposer.observe_leader_loss();
         }
         self.proposer.propose(self.gate(), &mut self.node, &mut self.out, now)?;
-        let new_id = || self.proposer.ids.next();
-        if let Some(context) = self.applier.reads.next_request(now, new_id) {
-            self.node.read_index(context)?;
-        }
-        if self.is_leader()
-            && let Some(context) = self.leadership.evidence.confirmations.next_request(now, new_id)
-        {
-            self.node.read_index(context)?;
+        let confirmations = Some(&mut self.leadership.evidence.confirmations).filter(|_| self.node.is_leader());
+        for reads in [&mut self.applier.reads].into_iter().chain(confirmations) {
+            if let Some(context) = reads.next_request(now, || self.proposer.ids.next()) {
+                self.node.read_index(context)?;
+            }
         }
         if self.node.has_ready() {
             self.handle_ready()?;
         }
         self.update_leader(now);
 
-        for id in self.origins.followers_to_replace(&self.node, &self.state, now) {
-            self.followers.request_snapshot(id, &mut self.node, &self.state)?;
-        }
+        let Self { node, state, out, .. } = self;
+        let other_origins = self.origins.followers_to_replace(node, state, now);
+        self.followers.request_snapshots(other_origins, node, state)?;
+        // The reads of a snapshot do not rest, so the first blocks of entries must show that the disk can spare them.
         if self.database.log_disk.is_fast() {
-            self.followers
-                .request_cheaper_snapshots(&mut self.node, &self.state, now)?;
+            let far_behind = self.followers.far_behind(node, state, now);
+            self.followers.request_snapshots(far_behind, node, state)?;
         }
-
-        self.leadership
-            .evidence
-            .update(&self.node, &self.state, &mut self.out, now);
+        self.leadership.evidence.update(node, state, out, now);
         self.send_messages(now);
         Ok(())
     }
 
     fn handle_ready(&mut self) -> Result<(), Fatal> {
-        let ready = self.node.ready()?;
+        let (node, out, evidence) = (&mut self.node, &mut self.out, &mut self.leadership.evidence);
+        let ready = node.ready()?;
         for read in &ready.read_states {
             self.applier.reads.confirm(&read.request_ctx, read.index);
-            self.leadership
-                .evidence
-                .confirmations
-                .confirm(&read.request_ctx, read.index);
-        }
-        // A snapshot may contain any proposal in flight, so retrying one could apply it twice.
-        if ready.snapshot.is_some() {
-            self.proposer.proposals.observe_snapshot();
+            evidence.confirmations.confirm(&read.request_ctx, read.index);
         }
         self.applier.lease_entries.append(&ready.entries);
-        self.proposer.proposals.observe_committed(&ready.committed_entries);
+        self.proposer.observe_ready(&ready);
 
         let mut vote_requests: Vec<Message> = Vec::new();
         for message in ready.messages {
             match (message.to, message.r#type()) {
-                (raft::LOCAL_APPEND_THREAD, _) => self.durability.store(message, &mut self.node, &mut self.out)?,
+                (raft::LOCAL_APPEND_THREAD, _) => self.durability.store(message, node, out)?,
                 (raft::LOCAL_APPLY_THREAD, _) => self.applier.push(message),
                 // A snapshot is sent with the database, which must be committed first.
                 (_, MessageType::MsgSnap) => self.database.snapshots.request_for_follower(message),
                 (_, MessageType::MsgVote) if !mutant::planted(Bug::RequestVotesBeforeSync) => {
                     vote_requests.push(message)
                 }
-                _ => self.out.messages.push(message),
+                _ => out.messages.push(message),
             }
         }
-        self.durability
-            .sync_committed_change(&ready.committed_entries, &mut self.out);
+        self.durability.sync_committed_change(&ready.committed_entries, out);
 
         // The campaign may be over already.
-        vote_requests.retain(|request| request.term == self.term());
-        self.durability.send_after_sync(vote_requests, &mut self.out);
+        vote_requests.retain(|request| request.term == node.term());
+        self.durability.send_after_sync(vote_requests, out);
         Ok(())
     }
 
     fn update_leader(&mut self, now: Uptime) {
-        let Some(previous) = self
-            .leadership
-            .report(&mut self.node, &mut self.state, &mut self.out, now)
-        else {
+        let Self { node, state, out, .. } = self;
+        let Some(previous) = self.leadership.report(node, state, out, now) else {
             return;
         };
         if ![previous, raft::NONE].contains(&self.leader()) {
@@ -210,16 +196,15 @@ impl<D: Disk> Replica<D> {
     fn apply(&mut self, now: Uptime) -> Result<(), Fatal> {
         self.apply_entries(self.next_batch(), now)?;
         self.queue_own_requests(now);
-        if let Some(number) = self.applier.reads.ready(self.applied()) {
-            self.out.push(Output::ReadsReady(number));
-        }
+
+        let Self { node, state, out, .. } = self;
+        let reads = self.applier.reads.ready(state.applied().index);
+        out.outputs.extend(reads.map(Output::ReadsReady));
         if !self.proposer.results.is_empty() {
-            self.out
-                .push(Output::Applied(std::mem::take(&mut self.proposer.results)));
+            out.push(Output::Applied(std::mem::take(&mut self.proposer.results)));
         }
 
         self.round.is_due = false;
-        let Self { node, state, out, .. } = self;
         let mut demand = self.followers.demand(node, state, now);
         while let Some(job) = self.database.next_job(&mut demand, node, state, now) {
             out.push(Output::Database(job));
@@ -229,23 +214,19 @@ impl<D: Disk> Replica<D> {
     }
 
     pub(super) fn apply_entries(&mut self, mut batch: Batch, now: Uptime) -> Result<(), Fatal> {
-        while let Some(applied) = self
-            .applier
-            .next(&mut batch, &mut self.node, &mut self.state, &mut self.out, now)?
-        {
-            match applied {
-                Applied::Request(outcome, starts_term) => self.request_applied(outcome, starts_term, now),
-                Applied::Change(change) => {
+        loop {
+            let Self { node, state, out, .. } = self;
+            match self.applier.next(&mut batch, node, state, out, now)? {
+                None => break,
+                Some(Applied::Request(outcome, starts_term)) => self.request_applied(outcome, starts_term, now),
+                Some(Applied::Change(change)) => {
                     if matches!(change.result, Some(Ok(_))) {
-                        self.database.commits.has_cluster_change = true;
-                        self.out.push(Output::ClusterChanged);
+                        self.database.applied(&Action::MembersChanged, node, state, out, now);
+                        out.push(Output::ClusterChanged);
                     }
-                    let result = change
-                        .response(&self.state)
-                        .filter(|_| self.proposer.ids.is_own(change.id));
-                    self.durability
-                        .confirm_changes(result.map(|result| (change.id, result)), &mut self.out);
-                    self.out.outputs.extend(change.removed_self.then_some(Output::Removed));
+                    let result = change.response(state).filter(|_| self.proposer.ids.is_own(change.id));
+                    self.durability.confirm_changes(Some(change.id).zip(result), out);
+                    out.outputs.extend(change.removed_self.then_some(Output::Removed));
                 }
             }
             batch.lacks_room = self.database.quota.space.delays_entries();
@@ -264,27 +245,22 @@ impl<D: Disk> Replica<D> {
             }
         }
 
+        let Self { node, state, out, .. } = self;
         for action in &outcome.actions {
-            self.database
-                .applied(action, &self.node, &self.state, &mut self.out, now);
+            self.database.applied(action, node, state, out, now);
             match action {
                 Action::ClusterVersionChanged { .. } => self.duties.version_proposed = None,
                 Action::AlarmsChanged | Action::DowngradeChanged | Action::MembersChanged => {}
                 Action::BeyondQuota { .. } | Action::CompactionScheduled { .. } | Action::AuthChanged => continue,
             }
-            self.out.push(Output::ClusterChanged);
+            out.push(Output::ClusterChanged);
         }
 
-        match outcome
-            .result
-            .and_then(|result| self.proposer.applied(outcome.id, result))
-        {
-            Some((Purpose::Publish, is_accepted)) => self.duties.publication_applied(is_accepted, &mut self.out),
-            Some((Purpose::Alarm, _)) => self.database.quota.alarm_proposed_at = None,
-            Some((Purpose::Cut(revision), is_accepted)) => {
-                self.database.quota.cut_applied(revision, is_accepted, &mut self.out)
-            }
-            Some((Purpose::Duty, _)) | None => {}
+        let Some(result) = outcome.result else { return };
+        match self.proposer.applied(outcome.id, result) {
+            None | Some((Purpose::Duty, _)) => {}
+            Some((Purpose::Publish, is_accepted)) => self.duties.publication_applied(is_accepted, out),
+            Some((for_room, is_accepted)) => self.database.quota.proposal_applied(for_room, is_accepted, out),
         }
     }
 

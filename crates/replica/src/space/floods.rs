@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::Step;
-use super::facts::{Facts, SHORT_PERCENT, Usage, share};
+use super::facts::{Facts, NEAR_PERCENT, SHORT_PERCENT, Usage, share};
 use super::refusals::Refusals;
 use super::resources::{Keys, directories_of};
 
@@ -21,6 +21,14 @@ use super::resources::{Keys, directories_of};
 const END_PERCENT: u64 = 88;
 /// Floods share the room below this share of the quota. The rest is for updates and their history.
 const CEILING_PERCENT: u64 = 97;
+const _: () = assert!(
+    NEAR_PERCENT < END_PERCENT,
+    "the free pages must still be measured when refusals end"
+);
+const _: () = assert!(
+    END_PERCENT < SHORT_PERCENT && SHORT_PERCENT < CEILING_PERCENT,
+    "a count needs room to begin"
+);
 /// The sizes at the start of the count are known to one part in so many of the live data.
 const SAMPLES: u64 = 10_000;
 

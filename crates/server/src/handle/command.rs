@@ -9,84 +9,42 @@ use disk::RealDisk;
 use proto::etcdserverpb::Member;
 use proto::raftpb::{ConfChange, Message};
 use replica::state_machine::{FileView, Response, Uptime};
-use replica::{DatabaseReport, Fatal, PersistReport, Proposal};
+use replica::{DatabaseReport, Fatal, Input, PersistReport, Proposal};
 use tokio::sync::{Notify, oneshot};
 
 use super::Reply;
+use crate::clients::audit::Ticket;
 use crate::error::Error;
+
+pub(crate) type Done<T = ()> = oneshot::Sender<Result<T, Error>>;
 
 /// Sent by [`Handle`](super::Handle), and by the worker threads when a job is done.
 #[derive(Debug)]
 pub enum Command {
-    Propose {
-        proposal: Proposal,
-        reply: Reply<Response>,
-        ticket: Option<crate::clients::audit::Ticket>,
-    },
+    /// An input for the replica that has no reply.
+    Feed(Input<RealDisk>),
+    Propose(Proposal, Reply<Response>, Option<Ticket>),
     /// Nobody waits for the proposal with this id any longer.
     Cancel(u64),
-    /// Replies once a write of this cost may be proposed, or cannot be.
-    WaitForRoom {
-        cost_bytes: u64,
-        patience: Duration,
-        reply: oneshot::Sender<Result<(), Error>>,
-    },
+    /// Replies once a write of this cost may be proposed, or cannot be within this time.
+    WaitForRoom(u64, Duration, Done),
     /// Replies once a compaction at this revision is durable.
-    WaitCompacted {
-        revision: i64,
-        reply: oneshot::Sender<Result<(), Error>>,
-    },
-    ProposeConfChange {
-        change: ConfChange,
-        reply: oneshot::Sender<Result<Vec<Member>, Error>>,
-    },
-    ReadBarrier {
-        reply: Reply<()>,
-    },
-    WaitApplied {
-        index: u64,
-        reply: oneshot::Sender<Result<(), Error>>,
-    },
-    Deliver(Message),
-    Unreachable(u64),
-    PeerGone(u64),
+    WaitCompacted(i64, Done),
+    ProposeConfChange(ConfChange, Done<Vec<Member>>),
+    ReadBarrier(Reply<()>),
+    WaitApplied(u64, Done),
     /// Refuses clients, and replies once their requests are finished.
-    Drain {
-        reply: oneshot::Sender<Result<(), Error>>,
-    },
-    SnapshotSent {
-        member_id: u64,
-        ok: bool,
-    },
-    SnapshotReceived {
-        message: Box<Message>,
-        path: PathBuf,
-        reply: oneshot::Sender<Result<(), Error>>,
-    },
-    TransferLeader {
-        target: u64,
-    },
+    Drain(Done),
+    SnapshotReceived(Box<Message>, PathBuf, Done),
     /// Replies once a quorum has confirmed that this member still led after this time.
-    ConfirmLeadership {
-        after: Uptime,
-        reply: oneshot::Sender<Result<(), Error>>,
-    },
-    CheckLearnerReady {
-        id: u64,
-        reply: oneshot::Sender<Result<(), Error>>,
-    },
-    Defragment {
-        reply: oneshot::Sender<Result<(), Error>>,
-    },
-    Snapshot {
-        reply: oneshot::Sender<Result<FileView<RealDisk>, Error>>,
-    },
-    Versions(Vec<(u64, Option<String>)>),
+    ConfirmLeadership(Uptime, Done),
+    CheckLearnerReady(u64, Done),
+    Defragment(Done),
+    Snapshot(Done<FileView<RealDisk>>),
     Persisted(Result<PersistReport, Fatal>),
     Database(Result<DatabaseReport<RealDisk>, Fatal>),
     /// An attempt to commit has failed with this error for lack of space, and will be retried.
     DatabaseFull(String),
-    Prefetched,
     Stop,
 }
 

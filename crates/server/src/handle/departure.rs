@@ -37,6 +37,6 @@ impl Handle {
         tracing::info!("draining clients before this member is removed");
         // A slow transfer must leave time to send the clients elsewhere.
         self.hand_over_leadership(Handle::DRAIN_TIMEOUT / 2).await;
-        self.request(|reply| Command::Drain { reply }).await
+        self.request(Command::Drain).await
     }
 }

@@ -77,11 +77,7 @@ impl Handle {
             handle: self,
             id: Some(id),
         };
-        let command = |reply| Command::Propose {
-            proposal,
-            ticket,
-            reply: Reply::Task(reply),
-        };
+        let command = |reply| Command::Propose(proposal, Reply::Task(reply), ticket);
         let Some(response) = self.reply_in_time(command).await else {
             return Err(self.time_out_write(started));
         };
@@ -92,7 +88,7 @@ impl Handle {
         // A physical compaction returns only once the old revisions are removed from the database. That depends on no
         // other member, and has no timeout, as in etcd.
         if let Some(revision) = compact_revision {
-            self.request_without_timeout(|reply| Command::WaitCompacted { revision, reply })
+            self.request_without_timeout(|reply| Command::WaitCompacted(revision, reply))
                 .await?;
         }
         Ok(response)
@@ -158,11 +154,9 @@ impl Handle {
         inbox: &Arc<Inbox<Completion>>,
     ) {
         let EncodedRequest { id, data, .. } = request;
-        let command = Command::Propose {
-            reply: Reply::Connection(ConnectionReply::proposal(inbox.clone(), id, self.reply_expiry())),
-            ticket: origin.map(|origin| origin.ticket(data.clone())),
-            proposal: self.proposal(id, data, Waiter::Client(deadline)),
-        };
+        let reply = Reply::Connection(ConnectionReply::proposal(inbox.clone(), id, self.reply_expiry()));
+        let ticket = origin.map(|origin| origin.ticket(data.clone()));
+        let command = Command::Propose(self.proposal(id, data, Waiter::Client(deadline)), reply, ticket);
         // If the run loop has ended, dropping the command is the response.
         self.send(command).ok();
     }
@@ -205,7 +199,7 @@ impl Handle {
             handle: self,
             id: Some(change.id),
         };
-        let command = |reply| Command::ProposeConfChange { change, reply };
+        let command = |reply| Command::ProposeConfChange(change, reply);
         let Some(members) = self.reply_in_time(command).await else {
             // A client that retried this timeout would be told that the member exists.
             let error = Error::NoQuorum("the change may still be applied, so list the members before you retry it");

@@ -48,11 +48,7 @@ impl Handle {
     /// # Errors
     /// `database space exceeded` if it cannot, and [`Error::TooManyRequests`] after `patience`.
     pub async fn wait_for_room(&self, cost_bytes: u64, patience: Duration) -> Result<(), Error> {
-        let command = |reply| Command::WaitForRoom {
-            cost_bytes,
-            patience,
-            reply,
-        };
+        let command = |reply| Command::WaitForRoom(cost_bytes, patience, reply);
         self.request_without_timeout(command).await
     }
 

@@ -99,7 +99,7 @@ impl Handle {
         let (partial, size) = writer.await.map_err(io::Error::other).flatten().map_err(failed)?;
 
         let (message, path) = (Box::new(message), partial.persist());
-        self.request(|reply| Command::SnapshotReceived { message, path, reply })
+        self.request(|reply| Command::SnapshotReceived(message, path, reply))
             .await?;
         Ok(size)
     }

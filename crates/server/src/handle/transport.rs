@@ -9,11 +9,11 @@ use proto::raftpb::Message;
 /// Sends raft messages to the other members. The peer transport implements it; the run loop calls it.
 ///
 /// No method may block: the caller is the thread that ticks. A message that cannot be queued is dropped and reported
-/// with [`Handle::report_unreachable`](super::Handle::report_unreachable).
+/// as [`replica::Input::Unreachable`].
 pub trait PeerSender: Send + Sync + 'static {
     /// Sends messages to the peers named in them, in order per peer. Messages to unknown or removed peers are dropped.
     fn send(&self, messages: Vec<Message>);
-    /// Streams a snapshot. Always reports the result with [`Handle::report_snapshot`](super::Handle::report_snapshot).
+    /// Streams a snapshot. Always reports the result as [`replica::Input::SnapshotSent`].
     fn send_snapshot(&self, snapshot: OutgoingSnapshot);
     /// Replaces the current members (this one included, which is skipped) and the removed ids, whose requests are
     /// rejected.

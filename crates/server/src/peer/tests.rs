@@ -25,6 +25,7 @@ use crate::error::Error;
 use crate::handle::{
     self, Command, CommandSender, Handle, Leadership, Limits, OutgoingSnapshot, PeerSender, SharedStatus,
 };
+use replica::Input;
 
 /// Only reached when a test hangs.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -195,7 +196,7 @@ async fn stream_preserves_message_order() {
     }
     for index in 0..500 {
         match next_command(&b) {
-            Command::Deliver(message) => assert_eq!(message, append(index, u64::from(index > 0))),
+            Command::Feed(Input::Message(message)) => assert_eq!(message, append(index, u64::from(index > 0))),
             other => panic!("expected message {index}, got {other:?}"),
         }
     }
@@ -230,7 +231,7 @@ async fn sends_a_snapshot_and_reports_success() {
         database: Box::new(chunks.into_iter()),
     });
     loop {
-        if let Command::SnapshotReceived { message, path, reply } = next_command(&b) {
+        if let Command::SnapshotReceived(message, path, reply) = next_command(&b) {
             assert_eq!(message.snapshot.unwrap().metadata.unwrap().index, 5);
             assert!(std::fs::read(path).unwrap() == database, "the received file differs");
             reply.send(Ok(())).unwrap();
@@ -238,7 +239,7 @@ async fn sends_a_snapshot_and_reports_success() {
         }
     }
     loop {
-        if let Command::SnapshotSent { member_id: 2, ok } = next_command(&a) {
+        if let Command::Feed(Input::SnapshotSent { member_id: 2, ok }) = next_command(&a) {
             return assert!(ok);
         }
     }
@@ -353,7 +354,7 @@ async fn cancelled_proposals_leave_the_queues() {
         a.transport.send(vec![proposals(&[1]), proposals(&[2, 3])]);
         (1..=2).for_each(|id| a.transport.handle().unwrap().cancel(id));
         match eventually("a message arrives", async || b.commands.try_recv().ok()).await {
-            Command::Deliver(message) => assert_eq!(message, proposals(&[3])),
+            Command::Feed(Input::Message(message)) => assert_eq!(message, proposals(&[3])),
             other => panic!("expected proposals, got {other:?}"),
         }
     }
@@ -401,7 +402,10 @@ async fn snapshot_fails_and_releases_its_database_if_the_receiver_hangs() {
             entry_bytes: None,
             database,
         });
-        while !matches!(next_command(&node), Command::SnapshotSent { ok: false, .. }) {}
+        while !matches!(
+            next_command(&node),
+            Command::Feed(Input::SnapshotSent { ok: false, .. })
+        ) {}
         eventually("the database is released", async || chunk.is_unique()).await;
     }
 }
@@ -422,7 +426,7 @@ async fn partial_snapshot_is_removed_if_the_sender_hangs() {
         entry_bytes: None,
         database: Box::new(chunks.into_iter()),
     });
-    while !matches!(next_command(&a), Command::SnapshotSent { ok: false, .. }) {}
+    while !matches!(next_command(&a), Command::Feed(Input::SnapshotSent { ok: false, .. })) {}
     eventually("no file is left", async || {
         b.dir.path().read_dir().unwrap().count() == 0
     })

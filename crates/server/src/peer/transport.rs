@@ -168,7 +168,10 @@ impl PeerSender for Transport {
         if let Some(link) = self.read().link(to) {
             link.send_snapshot(snapshot);
         } else if let Some(handle) = self.handle() {
-            handle.report_snapshot(to, false);
+            handle.report(replica::Input::SnapshotSent {
+                member_id: to,
+                ok: false,
+            });
         }
     }
 

@@ -12,11 +12,8 @@ const LEARNER_READY: f64 = 0.9;
 impl RunLoop {
     pub(super) fn handle_command(&mut self, command: Command) -> Result<(), Fatal> {
         match command {
-            Command::Propose {
-                proposal,
-                reply,
-                ticket,
-            } => {
+            Command::Feed(input) => self.feed(input)?,
+            Command::Propose(proposal, reply, ticket) => {
                 // While the disk hangs, a client would wait in vain for its result. Proposals that clean up after a
                 // client are still accepted: nobody awaits them, and a follower can forward them without its disk.
                 let error = if self.replica.backlogs().is_stalled() && proposal.is_awaited {
@@ -32,79 +29,51 @@ impl RunLoop {
                     ticket.withdraw();
                 }
                 self.waiters.reply(reply, Err(error));
-                Ok(())
             }
             Command::Cancel(id) => {
                 self.waiters.cancel_proposal(id);
-                self.feed(Input::Cancel(id))
+                self.feed(Input::Cancel(id))?;
             }
-            Command::WaitForRoom {
-                cost_bytes,
-                patience,
-                reply,
-            } => {
-                self.wait_for_room(cost_bytes, patience, reply);
-                Ok(())
-            }
-            Command::WaitCompacted { revision, reply } => {
-                self.waiters.add_compaction(revision, reply);
-                Ok(())
-            }
-            Command::ProposeConfChange { change, reply } => {
+            Command::WaitForRoom(cost_bytes, patience, reply) => self.wait_for_room(cost_bytes, patience, reply),
+            Command::WaitCompacted(revision, reply) => self.waiters.add_compaction(revision, reply),
+            Command::ProposeConfChange(change, reply) => {
                 self.waiters.add_conf_change(change.id, reply);
-                self.feed(Input::ProposeConfChange(change))
+                self.feed(Input::ProposeConfChange(change))?;
             }
-            Command::ReadBarrier { reply } => {
+            Command::ReadBarrier(reply) => {
                 let number = self.waiters.add_read(reply);
-                self.feed(Input::Read(number))
+                self.feed(Input::Read(number))?;
             }
-            Command::WaitApplied { index, reply } => {
+            Command::WaitApplied(index, reply) => {
                 self.waiters.add_index(index, reply);
                 // The index may be applied already.
                 self.waiters.applied(self.replica.applied());
-                Ok(())
             }
-            Command::Deliver(message) => self.feed(Input::Message(message)),
-            Command::Unreachable(id) => self.feed(Input::Unreachable(id)),
-            Command::PeerGone(id) => self.feed(Input::PeerGone(id)),
-            Command::Drain { reply } => {
-                self.drain.start(reply);
-                Ok(())
-            }
-            Command::SnapshotSent { member_id, ok } => self.feed(Input::SnapshotSent { member_id, ok }),
-            Command::SnapshotReceived { message, path, reply } => {
+            Command::Drain(reply) => self.drain.start(reply),
+            Command::SnapshotReceived(message, path, reply) => {
                 self.feed(Input::SnapshotReceived { message, path })?;
                 reply.send(Ok(())).ok();
-                Ok(())
             }
-            Command::TransferLeader { target } => self.feed(Input::TransferLeader(target)),
-            Command::ConfirmLeadership { after, reply } => {
+            Command::ConfirmLeadership(after, reply) => {
                 self.waiters.add_confirmation(after, reply);
-                self.feed(Input::ConfirmLeadership(after))
+                self.feed(Input::ConfirmLeadership(after))?;
             }
-            Command::CheckLearnerReady { id, reply } => {
-                reply.send(self.check_learner_ready(id)).ok();
-                Ok(())
-            }
-            Command::Defragment { reply } => {
+            Command::CheckLearnerReady(id, reply) => drop(reply.send(self.check_learner_ready(id))),
+            Command::Defragment(reply) => {
                 self.waiters.defragmentations.push(reply);
-                self.feed(Input::Defragment)
+                self.feed(Input::Defragment)?;
             }
-            Command::Snapshot { reply } => {
+            Command::Snapshot(reply) => {
                 self.waiters.snapshots.push(reply);
-                self.feed(Input::TakeSnapshot)
+                self.feed(Input::TakeSnapshot)?;
             }
-            Command::Versions(versions) => self.feed(Input::Versions(versions)),
-            Command::Persisted(result) => self.feed(Input::Persisted(result?)),
-            Command::Database(result) => self.feed(Input::Database(result?)),
-            Command::DatabaseFull(cause) => {
-                self.waiters.commit_failed(&Error::DiskFull(cause));
-                Ok(())
-            }
-            Command::Prefetched => self.feed(Input::Prefetched),
+            Command::Persisted(result) => self.feed(Input::Persisted(result?))?,
+            Command::Database(result) => self.feed(Input::Database(result?))?,
+            Command::DatabaseFull(cause) => self.waiters.commit_failed(&Error::DiskFull(cause)),
             // `run_round` ends the loop instead of passing this command on.
-            Command::Stop => Ok(()),
+            Command::Stop => {}
         }
+        Ok(())
     }
 
     fn check_learner_ready(&self, id: u64) -> Result<(), Error> {

@@ -5,21 +5,19 @@
 
 use std::time::{Duration, Instant};
 
-use tokio::sync::oneshot;
-
-use crate::error::Error;
+use crate::handle::Done;
 
 #[derive(Default)]
 pub(super) struct Drain {
     /// The last tick at which somebody waited.
     awaited_at: Option<Instant>,
-    replies: Vec<oneshot::Sender<Result<(), Error>>>,
+    replies: Vec<Done>,
     /// The number of requests at the last tick, if all of them were finished.
     finished: Option<u64>,
 }
 
 impl Drain {
-    pub fn start(&mut self, reply: oneshot::Sender<Result<(), Error>>) {
+    pub fn start(&mut self, reply: Done) {
         self.finished = None;
         self.replies.push(reply);
     }
@@ -47,6 +45,8 @@ impl Drain {
 
 #[cfg(test)]
 mod tests {
+    use tokio::sync::oneshot;
+
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);

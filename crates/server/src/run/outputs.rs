@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use disk::RealDisk;
 use mutant::failpoint::{self, Point};
 use proto::etcdserverpb::Member;
-use replica::Output;
 use replica::state_machine::membership;
+use replica::{Input, Output};
 
 use super::{RunLoop, log_messages};
 use crate::error::Error;
@@ -43,7 +43,7 @@ impl RunLoop {
                 let commands = self.sender.clone();
                 self.runtime.spawn_blocking(move || {
                     job.run();
-                    commands.send(Command::Prefetched).ok();
+                    commands.send(Command::Feed(Input::Prefetched)).ok();
                 });
             }
             Output::Send(messages) => {

@@ -10,7 +10,7 @@ use parking_lot::RwLock;
 use proto::etcdserverpb::{CompactionRequest, InternalRaftRequest, Member, PutRequest, RangeRequest};
 use proto::raftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
 use replica::state_machine::mvcc::KvReader;
-use replica::{Config, Replica, Start};
+use replica::{Config, Input, Replica, Start};
 use test_support::eventually;
 use tokio::sync::oneshot;
 
@@ -39,7 +39,9 @@ impl PeerSender for DirectSender {
         for message in messages {
             match handles.get(&message.to) {
                 Some(handle) => handle.deliver(message).ok(),
-                None => handles.get(&self.me).map(|me| me.report_unreachable(message.to)),
+                None => handles
+                    .get(&self.me)
+                    .map(|me| me.report(Input::Unreachable(message.to))),
             };
         }
     }
@@ -55,7 +57,7 @@ impl PeerSender for DirectSender {
             let id = snapshot.message.to;
             let chunks = tokio_stream::iter(snapshot.database);
             let ok = to.deliver_snapshot(snapshot.message, Box::pin(chunks)).await.is_ok();
-            me.report_snapshot(id, ok);
+            me.report(Input::SnapshotSent { member_id: id, ok });
         });
     }
 

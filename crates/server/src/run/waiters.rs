@@ -10,14 +10,10 @@ use std::time::{Duration, Instant};
 use disk::RealDisk;
 use proto::etcdserverpb::Member;
 use replica::state_machine::{self, FileView, Response, Uptime};
-use tokio::sync::oneshot;
 
 use crate::clients::audit::Ticket;
 use crate::error::Error;
-use crate::handle::Reply;
-
-/// To a task.
-type Sender<T> = oneshot::Sender<Result<T, Error>>;
+use crate::handle::{Done, Reply};
 
 #[derive(Default)]
 pub(super) struct Waiters {
@@ -25,22 +21,22 @@ pub(super) struct Waiters {
     /// Proposals for the audit log, and since when they wait. They outlive their clients.
     tickets: HashMap<u64, (Ticket, Instant)>,
     proposals_created: u64,
-    conf_changes: HashMap<u64, Sender<Vec<Member>>>,
+    conf_changes: HashMap<u64, Done<Vec<Member>>>,
     reads: VecDeque<(u64, Reply<()>)>,
     reads_created: u64,
     /// The newest read at the last call of [`Waiters::time_out`].
     reads_timing_out: u64,
-    indexes: BTreeMap<u64, Vec<Sender<()>>>,
+    indexes: BTreeMap<u64, Vec<Done>>,
     /// By revision.
-    compactions: BTreeMap<i64, Vec<Sender<()>>>,
+    compactions: BTreeMap<i64, Vec<Done>>,
     /// The last compaction that is durable.
     compacted: i64,
     /// By the time after which the leadership must be confirmed.
-    confirmations: BTreeMap<Uptime, Vec<Sender<()>>>,
+    confirmations: BTreeMap<Uptime, Vec<Done>>,
     /// The time of the last confirmation.
     confirmed: Option<Uptime>,
-    pub snapshots: Vec<Sender<FileView<RealDisk>>>,
-    pub defragmentations: Vec<Sender<()>>,
+    pub snapshots: Vec<Done<FileView<RealDisk>>>,
+    pub defragmentations: Vec<Done>,
     /// Connections with new results.
     woken: Vec<Waker>,
 }
@@ -97,7 +93,7 @@ impl Waiters {
         }
     }
 
-    pub fn add_compaction(&mut self, revision: i64, reply: Sender<()>) {
+    pub fn add_compaction(&mut self, revision: i64, reply: Done) {
         self.compactions.entry(revision).or_default().push(reply);
         self.compacted(self.compacted);
     }
@@ -107,7 +103,7 @@ impl Waiters {
         reply_up_to(&mut self.compactions, self.compacted);
     }
 
-    pub fn add_conf_change(&mut self, id: u64, reply: Sender<Vec<Member>>) {
+    pub fn add_conf_change(&mut self, id: u64, reply: Done<Vec<Member>>) {
         self.conf_changes.insert(id, reply);
     }
 
@@ -124,7 +120,7 @@ impl Waiters {
         self.reads_created
     }
 
-    pub fn add_confirmation(&mut self, after: Uptime, reply: Sender<()>) {
+    pub fn add_confirmation(&mut self, after: Uptime, reply: Done) {
         self.confirmations.entry(after).or_default().push(reply);
         if let Some(confirmed) = self.confirmed {
             reply_up_to(&mut self.confirmations, confirmed);
@@ -138,14 +134,12 @@ impl Waiters {
 
     /// All reads up to this number are confirmed.
     pub fn reads_ready(&mut self, up_to: u64) {
-        while self.reads.front().is_some_and(|(number, _)| *number <= up_to) {
-            if let Some((_, reply)) = self.reads.pop_front() {
-                self.reply(reply, Ok(()));
-            }
+        while let Some((_, reply)) = self.reads.pop_front_if(|(number, _)| *number <= up_to) {
+            self.reply(reply, Ok(()));
         }
     }
 
-    pub fn add_index(&mut self, index: u64, reply: Sender<()>) {
+    pub fn add_index(&mut self, index: u64, reply: Done) {
         self.indexes.entry(index).or_default().push(reply);
     }
 
@@ -207,7 +201,7 @@ impl Waiters {
     }
 }
 
-fn reply_up_to<K: Ord>(waiting: &mut BTreeMap<K, Vec<Sender<()>>>, reached: K) {
+fn reply_up_to<K: Ord>(waiting: &mut BTreeMap<K, Vec<Done>>, reached: K) {
     while let Some(entry) = waiting.first_entry()
         && *entry.key() <= reached
     {
@@ -217,7 +211,7 @@ fn reply_up_to<K: Ord>(waiting: &mut BTreeMap<K, Vec<Sender<()>>>, reached: K) {
     }
 }
 
-fn remove_closed_in<K: Ord>(waiting: &mut BTreeMap<K, Vec<Sender<()>>>) {
+fn remove_closed_in<K: Ord>(waiting: &mut BTreeMap<K, Vec<Done>>) {
     waiting.retain(|_, replies| {
         replies.retain(|reply| !reply.is_closed());
         !replies.is_empty()

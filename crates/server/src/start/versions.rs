@@ -17,7 +17,7 @@ pub(super) async fn monitor(member: Arc<Member>) {
     loop {
         if member.leader() == member.handle.member_id() {
             let versions = fetch_versions(&member).await;
-            member.handle.report_versions(versions);
+            member.handle.report(replica::Input::Versions(versions));
         }
         tokio::select! {
             () = tokio::time::sleep(INTERVAL) => {}

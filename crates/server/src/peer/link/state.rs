@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 use proto::raftpb::Message;
+use replica::Input;
 
 use super::Shared;
 use crate::peer::statistics::Statistics;
@@ -131,13 +132,13 @@ impl LinkState {
 
     pub fn report_unreachable(&self) {
         if let Some(handle) = self.shared.handle.get() {
-            handle.report_unreachable(self.peer_id);
+            handle.report(Input::Unreachable(self.peer_id));
         }
     }
 
     pub fn report_snapshot(&self, ok: bool) {
-        if let Some(handle) = self.shared.handle.get() {
-            handle.report_snapshot(self.peer_id, ok);
+        if let (Some(handle), member_id) = (self.shared.handle.get(), self.peer_id) {
+            handle.report(Input::SnapshotSent { member_id, ok });
         }
     }
 }

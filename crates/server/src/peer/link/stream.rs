@@ -41,7 +41,7 @@ pub(super) async fn run(state: Arc<LinkState>, kind: StreamKind, outgoing: SendQ
         if let Some(handle) = state.shared.handle.get()
             && redial.failed(is_absent, Instant::now(), handle.limits().tick)
         {
-            handle.report_gone(state.peer_id);
+            handle.report(replica::Input::PeerGone(state.peer_id));
         }
         sleep(redial.next_pause()).await;
     }
