@@ -145,7 +145,18 @@ bugs! {
         ServeBeyondCatchUpSetting
         PurgeWithinCatchUpSetting
         HoldLogWithoutRoom
-        RaiseAlarmWhileCatchingUp;
+        RaiseAlarmWhileCatchingUp
+        CommitDatabaseBeforeLog
+        CommitDatabaseByIndex
+        HandOverWithoutPause
+        ReadDeadlinesBeforeStepDown
+        SendDeadlinesDespiteLostLink
+        UseDeadlinesInLaterTerm
+        UseDeadlinesWithoutGap
+        UseDeadlinesOfReusedIds
+        UseDeadlinesDespiteRenewal
+        KeepCheckpointWithoutGate
+        RenewDespitePendingCheckpoint;
     /// Bugs of the operator.
     OPERATOR:
         DeletePodByCachedName
