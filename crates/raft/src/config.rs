@@ -31,6 +31,9 @@ pub struct Config {
     /// [`crate::Ready::messages`]; their responses replace [`crate::RawNode::advance`]. Committed entries are then
     /// handed out only once they are in the local storage.
     pub async_storage_writes: bool,
+    /// With async storage writes, hand out committed entries before they are stored locally. The application must not
+    /// make their effects durable until [`crate::RawNode::stable_index`] has reached them.
+    pub applies_unstable: bool,
     /// Limit of encoded entries per append message, in bytes; at least one entry is always sent. 0: one entry per
     /// message.
     pub max_size_per_msg: u64,
@@ -73,6 +76,7 @@ impl Default for Config {
             heartbeat_tick: 1,
             applied: 0,
             async_storage_writes: false,
+            applies_unstable: false,
             max_size_per_msg: 1024 * 1024,
             max_committed_size_per_ready: 0,
             max_uncommitted_entries_size: 0,

@@ -22,6 +22,8 @@ pub enum SnapshotStatus {
 pub struct RawNode<S> {
     raft: Raft<S>,
     async_storage_writes: bool,
+    /// Committed entries may be applied before they are stored locally.
+    applies_unstable: bool,
     previous_soft_state: SoftState,
     previous_hard_state: HardState,
     /// Messages to this node that [`RawNode::advance`] steps.
@@ -32,12 +34,14 @@ impl<S: Storage> RawNode<S> {
     /// Starts a node from its storage. Fails if the configuration is invalid or the storage is inconsistent.
     pub fn new(config: Config, storage: S) -> Result<RawNode<S>, Error> {
         let async_storage_writes = config.async_storage_writes;
+        let applies_unstable = config.applies_unstable || !async_storage_writes;
         let raft = Raft::new(config, storage)?;
         Ok(RawNode {
             previous_soft_state: raft.soft_state(),
             previous_hard_state: raft.hard_state(),
             raft,
             async_storage_writes,
+            applies_unstable,
             steps_on_advance: Vec::new(),
         })
     }
@@ -118,7 +122,7 @@ impl<S: Storage> RawNode<S> {
         !raft.msgs.is_empty()
             || !raft.msgs_after_append.is_empty()
             || raft.log.unstable.has_next_entries()
-            || raft.log.has_next_committed_entries(self.applies_unstable())
+            || raft.log.has_next_committed_entries(self.applies_unstable)
             || !raft.read_states.is_empty()
             || raft.soft_state() != self.previous_soft_state
             || (hard_state != self.previous_hard_state && hard_state != HardState::default())
@@ -132,7 +136,7 @@ impl<S: Storage> RawNode<S> {
             return Err(Error::Misuse("ready was called again before advance"));
         }
 
-        let applies_unstable = self.applies_unstable();
+        let applies_unstable = self.applies_unstable;
         let raft = &mut self.raft;
         let committed_entries = raft.log.next_committed_entries(applies_unstable)?;
         let last_unstable = if raft.log.has_unstable_entries() {
@@ -213,12 +217,6 @@ impl<S: Storage> RawNode<S> {
             fatal_only(self.raft.step(m))?;
         }
         Ok(())
-    }
-
-    /// Whether committed entries may be applied before they are stored locally, which async storage writes do not
-    /// allow.
-    fn applies_unstable(&self) -> bool {
-        !self.async_storage_writes
     }
 
     /// Requests a confirmed read index, which is returned as a [`crate::ReadState`] with the same context. Requests can
@@ -349,6 +347,14 @@ impl<S: Storage> RawNode<S> {
     /// lacks.
     pub fn has_committed_in_term(&self) -> bool {
         self.raft.committed_in_current_term().unwrap_or(false)
+    }
+
+    /// The log is stored up to this index. The storage may have more entries, but a new leader has replaced those, or a
+    /// write that is still in progress will.
+    ///
+    /// `None` while a received snapshot is not stored.
+    pub fn stable_index(&self) -> Option<u64> {
+        (!self.awaits_snapshot()).then_some(self.raft.log.unstable.offset - 1)
     }
 
     /// Whether this leader is transferring its leadership.

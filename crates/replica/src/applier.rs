@@ -1,6 +1,10 @@
 //! Applies committed entries to the state, and returns what each has caused.
 //!
-//! Invariant: an entry is applied only once it is durable here, so the database never gets ahead of the log.
+//! Invariants:
+//! - An entry is applied once a quorum has stored it, so a slow log delays nobody. The database still never gets ahead of
+//!   the log, because its commits wait.
+//! - A membership change waits for this member's own log. So does every entry once that log hangs, because nothing could
+//!   be committed to the database, and a full one would raise NOSPACE for the whole cluster.
 
 mod lease_entries;
 
@@ -32,6 +36,9 @@ pub(crate) struct Batch {
     pub is_forced: bool,
     /// This entry must wait.
     pub withheld: Option<u64>,
+    /// Later entries are not in this member's own log yet.
+    pub stored: u64,
+    pub log_hangs: bool,
     /// The next entry must wait until there is room in the quota.
     pub lacks_room: bool,
     pub entries: usize,
@@ -81,7 +88,8 @@ impl Applier {
     }
 
     fn must_wait<D: Disk>(&self, entry: Option<&Entry>, batch: &Batch, state: &StateMachine<D>) -> bool {
-        let is_withheld = entry.is_some_and(|entry| batch.withheld == Some(entry.index));
+        let needs_log = |entry: &Entry| entry.index > batch.stored && (entry.r#type != 0 || batch.log_hangs);
+        let is_withheld = entry.is_some_and(|entry| batch.withheld == Some(entry.index) || needs_log(entry));
         let is_blocked = is_withheld || batch.lacks_room || state.backend().is_full();
         // The database cannot commit a partly applied entry, so that one continues even if the database is full.
         self.is_prefetching || (is_blocked && !state.is_applying())
@@ -195,7 +203,7 @@ mod tests {
             (false, None, false, true, 0),
             (true, Some(4), true, true, 300),
         ] {
-            let ((mut node, mut state), mut out) = (Node::with_state(), Outbox::default());
+            let ((mut node, mut state), mut out) = (Node::with_state(0), Outbox::default());
             let mut applier = Applier::new(Arc::default(), None, LeaseEntries::new(state.leases().clone()));
             let entries = (1..=300)
                 .map(|index| Entry {

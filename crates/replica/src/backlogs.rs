@@ -108,6 +108,10 @@ impl Backlogs {
         }
     }
 
+    pub(crate) fn log_hangs(&self) -> bool {
+        self.log.ticks >= self.config.election_ticks
+    }
+
     fn has_failed(&self, wait: &Wait) -> bool {
         wait.ticks >= TIMEOUTS_TO_FAIL * self.config.election_ticks
     }

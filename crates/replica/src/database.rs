@@ -3,6 +3,7 @@
 //!
 //! Invariants:
 //! - A received database replaces the current one only after its snapshot is recorded in the log, by one rename.
+//! - A commit waits until this member's log has its last entry.
 //! - Results of jobs for a database that has been replaced since are ignored.
 
 mod commits;
@@ -28,13 +29,15 @@ use wal::Snapshotter;
 use self::commits::Commits;
 use self::compaction::Compaction;
 use self::defragmentation::Defragmentation;
+use self::jobs::Waiting;
+pub(crate) use self::jobs::may_commit;
 pub use self::quota::Pressure;
 use self::quota::Quota;
 use self::snapshots::Snapshots;
 pub(crate) use self::snapshots::{Taken, snapshot_of};
 use crate::config::Config;
 use crate::error::Fatal;
-use crate::io::{DatabaseReport, Job, JobResult, Outbox, Output, SpaceEvent};
+use crate::io::{DatabaseReport, JobResult, Outbox, Output, SpaceEvent};
 use crate::node::Node;
 use crate::observer::{Work, observe};
 use crate::pace::LogDisk;
@@ -49,8 +52,7 @@ pub(crate) struct Database<D: Disk> {
     generation: u64,
     /// The index of a received database that is being read.
     loading: Option<u64>,
-    /// Jobs that nothing holds back.
-    requested_jobs: VecDeque<Job<D>>,
+    waiting: Waiting<D>,
     pub log_disk: LogDisk,
     pub commits: Commits,
     pub snapshots: Snapshots,
@@ -69,7 +71,10 @@ impl<D: Disk> Database<D> {
             snapshotter,
             generation: 0,
             loading: None,
-            requested_jobs: VecDeque::new(),
+            waiting: Waiting {
+                requested: VecDeque::new(),
+                commit: None,
+            },
             log_disk: LogDisk::default(),
             snapshots: Snapshots::after(snapshot_index),
             compaction: Compaction::default(),
@@ -221,11 +226,12 @@ impl<D: Disk> Database<D> {
             .rename(&received, &path)
             .map_err(Fatal::io("renaming", &received))?;
         self.generation += 1;
+        self.waiting.commit = None;
         self.loading = Some(index_of(snapshot));
 
         let (job, observer) = (state.load(self.disk.clone(), &path), self.config.observer.clone());
         let (disk, directory) = (self.disk.clone(), self.snapshotter.dir().to_owned());
-        self.requested_jobs.push_back(Box::new(move || {
+        self.waiting.requested.push_back(Box::new(move || {
             // This makes the rename durable.
             disk.sync_dir(&directory).map_err(Fatal::io("syncing", &directory))?;
             let loaded = observe(observer.as_deref(), Work::Restore, || job.run());
@@ -256,6 +262,25 @@ impl<D: Disk> Database<D> {
         self.quota.space.forget_file();
         self.snapshots.forget_file(index);
         Ok(Some(index))
+    }
+
+    /// Measures how long a commit has been running. Waiting for the log does not count.
+    pub fn measure_commit(&mut self, state: &StateMachine<D>) {
+        self.commits
+            .tick(state.backend().is_committing() && self.waiting.commit.is_none(), state);
+    }
+
+    /// Commits all applied entries on this thread.
+    pub fn close(&mut self, state: &mut StateMachine<D>) -> Result<(), Fatal> {
+        if let Some((_, commit)) = self.waiting.commit.take()
+            && let JobResult::Committed(committed) = commit()?
+        {
+            state.finish(committed);
+        }
+        if state.backend().is_committing() {
+            return Err(Fatal::Uncommitted { is_disk_full: false });
+        }
+        Ok(state.commit()?)
     }
 
     /// Whether a received database has replaced the file, and is not in use yet.

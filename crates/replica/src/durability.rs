@@ -249,7 +249,7 @@ mod tests {
             ("vote", (2, 4, 0), 0, false, "waits"),
             ("term", (3, 3, 0), 0, false, "waits"),
         ] {
-            let (mut node, mut out) = (Node::with_state().0, Outbox::default());
+            let (mut node, mut out) = (Node::with_state(0).0, Outbox::default());
             let mut durability = Durability::new(HardState {
                 term: 2,
                 vote: 3,

@@ -167,10 +167,10 @@ pub enum Fatal {
     },
     #[error("the leader's snapshot has v2 keys ({0}): {remedy}", remedy = v2::REMEDY)]
     V2Keys(V2Keys),
-    /// The member has stopped without its last commit. Nothing is lost as long as the log is kept.
+    /// The member has stopped without its last commit. Nothing is lost, because a quorum has every write in its log.
     #[error(
-        "the database file lacks recent writes, because {}; they are in the log, and the next start applies them",
-        if *is_disk_full { "the disk is full" } else { "a commit has not finished in time" }
+        "the database file lacks recent writes, because {}; the next start applies them again",
+        if *is_disk_full { "the disk is full" } else { "the disk has not finished in time" }
     )]
     Uncommitted { is_disk_full: bool },
     /// The caller reported jobs out of order.

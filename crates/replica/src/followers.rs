@@ -68,7 +68,7 @@ impl Followers {
 
     /// Raft offers this snapshot to followers whose entries are discarded.
     fn offer_snapshot<D: Disk>(&mut self, node: &mut Node<D>, state: &StateMachine<D>) -> Result<(), raft::Error> {
-        let (applied, conf_state) = (state.applied().index, node.applied_conf_state(state));
+        let (applied, conf_state) = (node.applied_and_stored(state), node.applied_conf_state(state));
         self.memory_index = applied;
         match node
             .storage_mut()

@@ -141,6 +141,6 @@ impl Leadership {
     /// A member does not campaign while its log hangs, because its own vote would have to be durable first.
     /// Neither does a leader that has just stepped down: it has the longest log, and would win again.
     fn delays_election<D: Disk>(&self, backlogs: &Backlogs, node: &Node<D>) -> bool {
-        !node.is_leader() && (backlogs.log.ticks >= self.config.election_ticks || self.handover.abstention > 0)
+        !node.is_leader() && (backlogs.log_hangs() || self.handover.abstention > 0)
     }
 }

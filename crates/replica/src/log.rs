@@ -96,7 +96,6 @@ impl<D: Disk> Log<D> {
 
     /// Charges the entries up to this one.
     pub fn count_applied(&mut self, applied: u64) {
-        // A leader can apply entries that are not durable here yet.
         let last = applied.min(self.recent.last_index());
         if last > self.counted {
             let bytes = self.bytes_between(self.counted, last);

@@ -21,6 +21,8 @@ pub struct Node<D: Disk> {
     pub(crate) election_timeout: Duration,
     /// When each follower last responded to a heartbeat of this leader.
     pub(crate) responded_at: BTreeMap<u64, Uptime>,
+    /// The last committed entry that was known to be stored, for the time in which a received snapshot hides that.
+    pub(crate) stable: u64,
 }
 
 impl<D: Disk> Deref for Node<D> {
@@ -50,6 +52,21 @@ impl<D: Disk> Node<D> {
     /// The last entry that is durable here.
     pub fn durable_index(&self) -> u64 {
         self.storage().last_index()
+    }
+
+    /// Whether a committed entry is in this member's own log. [`Node::durable_index`] does not show that: a deposed leader
+    /// has other entries at these indexes until they are overwritten.
+    pub fn is_stored(&self, committed: u64) -> bool {
+        committed <= self.stored_index()
+    }
+
+    pub(crate) fn stored_index(&self) -> u64 {
+        self.stable_index().unwrap_or(self.stable)
+    }
+
+    /// The last applied entry that is in this member's own log.
+    pub(crate) fn applied_and_stored(&self, state: &StateMachine<D>) -> u64 {
+        state.applied().index.min(self.stored_index())
     }
 
     /// Bytes of the durable entries in memory, after one index and up to another.
@@ -114,6 +131,7 @@ impl<D: Disk> Node<D> {
     }
 
     pub(crate) fn deliver(&mut self, message: Message) -> Result<(), Fatal> {
+        self.stable = self.stored_index().min(self.committed());
         ignore_rejection(self.step(message))
     }
 }
@@ -128,11 +146,18 @@ pub(crate) fn ignore_rejection(result: Result<(), raft::Error>) -> Result<(), Fa
 
 #[cfg(test)]
 impl Node<disk::MemoryDisk> {
-    /// A follower with the ID 1 and an empty log, and its empty state.
-    pub(crate) fn with_state() -> (Self, StateMachine<disk::MemoryDisk>) {
+    /// A follower with the ID 1 and so many empty entries, and its empty state.
+    pub(crate) fn with_state(entries: u64) -> (Self, StateMachine<disk::MemoryDisk>) {
         let (disk, config) = (disk::MemoryDisk::new(1), state_machine::Config::default());
+        let mut recent = raft::MemoryStorage::new();
+        let entry = |index| proto::raftpb::Entry {
+            term: 1,
+            index,
+            ..Default::default()
+        };
+        recent.append(&Vec::from_iter((1..=entries).map(entry))).unwrap();
         let log = Log::new(
-            raft::MemoryStorage::new(),
+            recent,
             Default::default(),
             disk.clone(),
             "/".into(),
@@ -149,6 +174,7 @@ impl Node<disk::MemoryDisk> {
             raft: RawNode::new(raft_config, log).unwrap(),
             election_timeout: Duration::from_secs(1),
             responded_at: BTreeMap::new(),
+            stable: 0,
         };
         (node, StateMachine::open(disk, "/db".as_ref(), config).unwrap())
     }

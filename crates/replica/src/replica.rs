@@ -22,7 +22,7 @@ use crate::applier::{Applier, LeaseEntries};
 use crate::backlogs::Backlogs;
 use crate::bootstrap;
 use crate::config::{Config, Identity, Incarnation};
-use crate::database::{Database, Pressure};
+use crate::database::{Database, Pressure, may_commit};
 use crate::durability::Durability;
 use crate::duties::Duties;
 use crate::error::{Fatal, OpenError};
@@ -83,6 +83,7 @@ impl<D: Disk> Replica<D> {
             heartbeat_tick: 1,
             applied,
             async_storage_writes: true,
+            applies_unstable: true,
             check_quorum: true,
             pre_vote: config.pre_vote,
             step_down_on_removal: true,
@@ -113,6 +114,7 @@ impl<D: Disk> Replica<D> {
             raft: RawNode::new(raft_config, log)?,
             election_timeout: config.election_timeout(),
             responded_at: Default::default(),
+            stable: applied,
         };
         let writer = LogWriter::new(stored.wal, stored.snapshotter.clone(), &config);
         let ids = Arc::new(RequestIds::new(identity.member_id, config.first_request_id));
@@ -153,18 +155,23 @@ impl<D: Disk> Replica<D> {
     /// replica must not be fed or polled afterwards.
     ///
     /// # Errors
-    /// [`Fatal::Uncommitted`] if the disk is full or a commit is still running; otherwise as [`Replica::feed`].
+    /// [`Fatal::Uncommitted`] if the disk is full, a commit is still running or the log lacks applied entries; otherwise as [`Replica::feed`].
     pub fn close(&mut self) -> Result<(), Fatal> {
         // A received database has replaced the file, and is newer than everything that was applied.
         if self.database.is_loading() {
             return Ok(());
         }
-        if self.state.backend().is_committing() {
+        self.applier.finish_long_entry(&mut self.state)?;
+        if !may_commit(self.applied(), &self.node) {
             return Err(Fatal::Uncommitted { is_disk_full: false });
         }
+        self.database.close(&mut self.state).map_err(Fatal::at_close)
+    }
 
-        self.applier.finish_long_entry(&mut self.state)?;
-        self.state.commit().map_err(|error| Fatal::from(error).at_close())
+    /// Whether [`Replica::close`] needs a report of the log writer first.
+    pub fn awaits_log(&self) -> bool {
+        let last = self.applied() + u64::from(self.state.is_applying());
+        !self.node.is_stored(last) && self.durability.queue().jobs > 0
     }
 
     /// Reads the database file as it is after a compaction step, so that the pages which the step moved can be freed.

@@ -61,6 +61,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for the last jobs of the log and the database on shutdown. A restart finds everything acknowledged without
 /// them.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+const CLOSE_POLL: Duration = Duration::from_millis(10);
 /// Time for the transport to send the last message of a failed leader. If it is lost, the others hold a regular
 /// election.
 const RESIGN_DELAY: Duration = Duration::from_millis(100);
@@ -461,16 +462,17 @@ impl RunLoop {
         self.log = mpsc::channel().0;
         self.database = mpsc::channel().0;
         let deadline = Instant::now() + CLOSE_TIMEOUT;
-        while self.database_jobs.load(Ordering::Acquire) > 0 && Instant::now() < deadline {
-            match self.commands.recv_timeout(Duration::from_millis(10)) {
-                Ok(Command::Database(result)) => self.feed(Input::Database(result?))?,
-                Ok(_) | Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => break,
+        loop {
+            let is_awaited = self.database_jobs.load(Ordering::Acquire) > 0 || self.replica.awaits_log();
+            let patience = if is_awaited { CLOSE_POLL } else { Duration::ZERO };
+            match self.commands.recv_timeout(patience) {
+                Ok(report @ (Command::Database(_) | Command::Persisted(_))) => self.handle_command(report)?,
+                Ok(_) => {}
+                Err(RecvTimeoutError::Timeout) if is_awaited => {}
+                Err(_) => break,
             }
-        }
-        while let Ok(command) = self.commands.try_recv() {
-            if let Command::Database(result) = command {
-                self.feed(Input::Database(result?))?;
+            if Instant::now() >= deadline {
+                break;
             }
         }
         self.replica.close()

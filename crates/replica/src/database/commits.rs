@@ -107,10 +107,10 @@ impl Commits {
         state.store().is_compacting() || !self.finished_compactions.is_empty() || !self.compactions.is_empty()
     }
 
-    pub fn tick<D: Disk>(&mut self, state: &StateMachine<D>) {
+    pub(super) fn tick<D: Disk>(&mut self, is_running: bool, state: &StateMachine<D>) {
         // A commit may wait for a step of a compaction, which runs on the same thread.
         let progress = state.backend().db().syncs() + state.store().records_scanned();
-        self.wait.tick(state.backend().is_committing(), progress);
+        self.wait.tick(is_running, progress);
     }
 
     /// Whether a commit has made no progress for much longer than is usual for this disk.

@@ -2,9 +2,10 @@
 //!
 //! Invariants:
 //! - At most one job of each kind waits for the thread, which takes them in order. So no kind starves another.
-//! - Nothing holds back a received database, a commit, or work that a write or a client waits for.
+//! - No pacing holds back a received database, a commit, or work that a write or a client waits for.
 
 use std::cell::Cell;
+use std::collections::VecDeque;
 
 use disk::Disk;
 use mutant::Bug;
@@ -21,6 +22,13 @@ use crate::observer::{Work, observe};
 use crate::pace;
 use crate::space::{Basis, File};
 
+pub(super) struct Waiting<D: Disk> {
+    /// Nothing holds these back.
+    pub requested: VecDeque<Job<D>>,
+    /// It waits until the log has the entry with this index.
+    pub commit: Option<(u64, Job<D>)>,
+}
+
 impl<D: Disk> Database<D> {
     /// The next job that is due. Runs at the end of every round, until it returns `None`.
     pub fn next_job(
@@ -31,19 +39,28 @@ impl<D: Disk> Database<D> {
         now: Uptime,
     ) -> Option<DatabaseJob<D>> {
         self.log_disk.is_needed = followers.needs_disk;
-        let was_committing = state.backend().is_committing();
-        let work = (self.requested_jobs.pop_front())
-            // It takes no time, and is possible only between two commits.
-            .or_else(|| self.measurement(state))
-            .or_else(|| self.commit(node, state, now))
-            .or_else(|| self.log_block(followers, node, state, now))
+        let generation = self.generation;
+        let job = |is_commit, work| DatabaseJob {
+            generation,
+            is_commit,
+            work,
+        };
+
+        // A measurement takes no time, and is possible only between two commits.
+        if let Some(work) = self.waiting.requested.pop_front().or_else(|| self.measurement(state)) {
+            return Some(job(false, work));
+        }
+        if let Some(work) = self.commit(node, state, now) {
+            self.waiting.commit = Some((state.applied().index, work));
+        }
+        if let Some((_, work)) = self.waiting.commit.take_if(|(last, _)| may_commit(*last, node)) {
+            return Some(job(true, work));
+        }
+        let work = self
+            .log_block(followers, node, state, now)
             .or_else(|| self.compaction_step(state))
             .or_else(|| self.defragmentation_step(state))?;
-        Some(DatabaseJob {
-            generation: self.generation,
-            is_commit: state.backend().is_committing() && !was_committing,
-            work,
-        })
+        Some(job(false, work))
     }
 
     fn measurement(&mut self, state: &StateMachine<D>) -> Option<Job<D>> {
@@ -131,10 +148,8 @@ impl<D: Disk> Database<D> {
     }
 
     fn defragmentation_step(&mut self, state: &StateMachine<D>) -> Option<Job<D>> {
-        let beside = self
-            .defragmentation
-            .is_due()
-            .then(|| self.beside_defragmentation(state))?;
+        let is_due = self.defragmentation.is_due() && self.waiting.commit.is_none();
+        let beside = is_due.then(|| self.beside_defragmentation(state))?;
         let pages = match self.defragmentation.start_step(beside)? {
             Step::Full => self.config.defragment_pages,
             Step::Small => self.config.defragment_pages.div_ceil(pace::SHARE.into()),
@@ -160,6 +175,13 @@ impl<D: Disk> Database<D> {
     }
 }
 
+/// Whether the database may get the entries up to this one. Otherwise a crash would leave it ahead of the log.
+pub(crate) fn may_commit<D: Disk>(last: u64, node: &Node<D>) -> bool {
+    node.is_stored(last)
+        || mutant::planted(Bug::CommitDatabaseBeforeLog)
+        || (mutant::planted(Bug::CommitDatabaseByIndex) && last <= node.durable_index())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -174,13 +196,17 @@ mod tests {
             ("members", 100, "commit"),
             ("snapshot", 0, "commit"),
             ("snapshot loading", 5000, ""),
+            ("snapshot defragmentation slow-log", 5000, ""),
             ("defragmentation", 0, "commit defragment"),
             ("cut snapshot defragmentation", 0, "cut commit defragment"),
             ("own-defragmentation", 0, "commit defragment"),
             ("own-defragmentation snapshot", 0, "commit"),
             ("own-defragmentation follower", 0, "commit"),
         ] {
-            let (disk, (mut node, mut state)) = (disk::MemoryDisk::new(1), Node::with_state());
+            let (disk, (mut node, mut state)) = (
+                disk::MemoryDisk::new(1),
+                Node::with_state((!demands.contains("slow-log")).into()),
+            );
             let snapshotter = wal::Snapshotter::new(disk.clone(), "/".as_ref());
             let mut database = Database::new(Default::default(), disk, snapshotter, 0, Uptime::ZERO);
             let entry = proto::raftpb::Entry {
@@ -198,10 +224,14 @@ mod tests {
                     "members" => database.commits.has_cluster_change = true,
                     "snapshot" => database.snapshots.is_requested = true,
                     "loading" => database.loading = Some(9),
-                    "cut" => database.requested_jobs.push_back(Box::new(|| Ok(JobResult::Cut(None)))),
+                    "cut" => database
+                        .waiting
+                        .requested
+                        .push_back(Box::new(|| Ok(JobResult::Cut(None)))),
                     "defragmentation" => database.defragmentation.request_for_client(),
                     "own-defragmentation" => _ = database.defragmentation.request_own(false),
                     "follower" => followers.needs_disk = true,
+                    "slow-log" => {}
                     other => panic!("{other}"),
                 }
             }

@@ -192,7 +192,8 @@ impl<D: Disk> Database<D> {
             match step {
                 Step::ChooseCut { kept_bytes } => {
                     let reader = state.reader();
-                    self.requested_jobs
+                    self.waiting
+                        .requested
                         .push_back(Box::new(move || Ok(JobResult::Cut(reader.cut(kept_bytes)))));
                 }
                 Step::Compact { .. } if is_recent(self.quota.cut_proposed_at) => {}
@@ -220,7 +221,7 @@ impl<D: Disk> Database<D> {
                         refusals::encode(refused),
                     );
                     let store = move || Ok(JobResult::RefusalsStored(disk.replace_file(&path, &content)));
-                    self.requested_jobs.push_back(Box::new(store));
+                    self.waiting.requested.push_back(Box::new(store));
                 }
                 Step::ReportAlarmWithoutCause => out.push(Output::Space(SpaceEvent::AlarmWithoutCause)),
             }

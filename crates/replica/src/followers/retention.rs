@@ -37,7 +37,7 @@ impl Followers {
         state: &StateMachine<D>,
         now: Uptime,
     ) -> Result<(), raft::Error> {
-        let (config, applied) = (&self.config, state.applied().index);
+        let (config, applied) = (&self.config, node.applied_and_stored(state));
         node.storage_mut().count_applied(applied);
 
         // As in etcd, the log is compacted at least as often as `snapshot_count` causes a `.snap` file.

@@ -116,7 +116,7 @@ impl Handover {
             return Ok(());
         }
 
-        let log_hangs = log.ticks >= timeout;
+        let log_hangs = obstacles.backlogs.log_hangs();
         let mark = if log_hangs {
             self.log_mark.max(node.durable_index() + 1)
         } else {

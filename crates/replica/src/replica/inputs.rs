@@ -65,7 +65,7 @@ impl<D: Disk> Replica<D> {
         // Reads, watchers, snapshots and the scrub find damage on other threads.
         state.backend().ensure_intact()?;
         backlogs.tick(self.durability.queue(), self.applier.is_prefetching, node, state);
-        self.database.commits.tick(state);
+        self.database.measure_commit(state);
 
         let obstacles = Obstacles {
             backlogs,

@@ -96,6 +96,8 @@ impl<D: Disk> Replica<D> {
     fn next_batch(&self) -> Batch {
         Batch {
             withheld: self.durability.withheld_change(&self.node),
+            stored: self.node.stored_index(),
+            log_hangs: self.backlogs.log_hangs(),
             lacks_room: self.database.quota.space.delays_entries(),
             ..Batch::default()
         }
