@@ -88,7 +88,7 @@ pub(crate) struct Raft<S> {
     /// The target of a leadership transfer in progress, or 0.
     pub(crate) lead_transferee: u64,
     /// No configuration change may be appended until this index is applied. May be higher than necessary.
-    pending_conf_index: u64,
+    pub(crate) pending_conf_index: u64,
     /// Payload bytes of the uncommitted tail. Never overestimated.
     uncommitted_size: u64,
 

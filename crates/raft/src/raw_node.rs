@@ -357,6 +357,16 @@ impl<S: Storage> RawNode<S> {
         (!self.awaits_snapshot()).then_some(self.raft.log.unstable.offset - 1)
     }
 
+    /// Whether this leader's log may have a configuration change that it has not applied.
+    pub fn has_pending_conf_change(&self) -> bool {
+        self.raft.pending_conf_index > self.raft.log.applied
+    }
+
+    /// The member to which this leader is transferring its leadership.
+    pub fn transferee(&self) -> Option<u64> {
+        Some(self.raft.lead_transferee).filter(|id| *id != NONE)
+    }
+
     /// Whether this leader is transferring its leadership.
     pub fn is_transferring(&self) -> bool {
         self.raft.lead_transferee != NONE

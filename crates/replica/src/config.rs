@@ -94,6 +94,10 @@ pub struct Config {
     /// The feature gate FastLeaseKeepAlive: recent heartbeats are enough to renew a lease. Otherwise a quorum confirms
     /// the leadership.
     pub fast_renewals: bool,
+    /// `--avoid-sick-members`: the best member leads, and clients are sent away from a sick one.
+    pub avoids_sick_members: bool,
+    /// The time between two reports of a member's figures. Their thresholds are multiples and parts of it.
+    pub report_period: Duration,
     /// `--snapshot-count`: entries between two `.snap` files.
     pub snapshot_count: u64,
     /// A `.snap` file is also written after entries of this size. Otherwise large values would let the log outgrow the
@@ -160,6 +164,8 @@ impl Default for Config {
             election_ticks: 10,
             pre_vote: true,
             fast_renewals: true,
+            avoids_sick_members: true,
+            report_period: Duration::from_secs(1),
             snapshot_count: 10_000,
             snapshot_bytes: 2 * wal::SEGMENT_BYTES,
             catch_up_entries: CATCH_UP_ENTRIES,

@@ -283,6 +283,11 @@ impl<D: Disk> Database<D> {
         Ok(state.commit()?)
     }
 
+    /// Whether a defragmentation or an outgoing snapshot uses the disk.
+    pub fn is_copying(&self, state: &StateMachine<D>) -> bool {
+        self.defragmentation.is_under_way() || state.backend().db().has_open_stream()
+    }
+
     /// Whether a received database has replaced the file, and is not in use yet.
     pub fn is_loading(&self) -> bool {
         self.loading.is_some()

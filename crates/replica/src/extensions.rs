@@ -18,6 +18,20 @@ use proto::raftpb::{Entry, Message, MessageType};
 /// The type of a message with bound proposals. etcd's types end at 23.
 pub const MSG_BOUND_PROPOSAL: i32 = 100;
 
+/// A member's figures. It takes the path of entries, so that its round trip is theirs, and is dropped without one.
+pub const MSG_REPORT: i32 = 101;
+
+/// A message of our own. Without a term, it changes nothing in a member that does not know its type.
+pub(crate) fn message(kind: i32, from: u64, to: u64, content: &impl prost::Message) -> Message {
+    Message {
+        r#type: kind,
+        from,
+        to,
+        context: content.encode_to_vec().into(),
+        ..Message::default()
+    }
+}
+
 pub(crate) fn bound_proposal(from: u64, to: u64, term: u64, data: impl Iterator<Item = Bytes>) -> Message {
     let entry = |data| Entry {
         data,

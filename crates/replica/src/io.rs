@@ -88,6 +88,10 @@ pub enum Input<D: Disk> {
     /// Whether a job of the log or the database waits for space on the disk.
     DiskFull(bool),
     TransferLeader(u64),
+    /// Whether this member is about to stop or to be removed, so that no leader hands over to it by itself.
+    Leaving(bool),
+    /// Numbers that stand for the clients of this member, for [`crate::Condition::clients_elsewhere`] of its peers.
+    Clients(Vec<u64>),
     /// The server versions of all members; `None` for those that did not answer.
     Versions(Vec<(u64, Option<String>)>),
     /// Advances the election timer by several ticks, for a faster election after a start. It expires at most once.

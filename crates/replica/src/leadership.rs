@@ -1,5 +1,5 @@
-//! Who leads, and for how long: the [`evidence`] that this member still does, its [`handover`] if it cannot work, and the
-//! replacement of a leader that is known to be gone, without waiting for the election timeout.
+//! Who leads, and for how long: the [`evidence`] that this member still does, its [`handover`] if it cannot work, the
+//! [`health`] of all members, and the replacement of a leader that is known to be gone, without waiting for the election timeout.
 //!
 //! Invariants:
 //! - The evidence that a leader is gone only starts a pre-vote. Voters without evidence of their own ignore it, so it
@@ -9,6 +9,7 @@
 
 mod evidence;
 mod handover;
+mod health;
 
 use std::sync::Arc;
 
@@ -19,6 +20,9 @@ use state_machine::{StateMachine, Uptime};
 use self::evidence::Evidence;
 use self::handover::Handover;
 pub(crate) use self::handover::Obstacles;
+use self::health::Health;
+pub(crate) use self::health::Progress;
+pub use self::health::{Advantage, Condition, Sickness};
 use crate::backlogs::Backlogs;
 use crate::config::Config;
 use crate::error::Fatal;
@@ -33,6 +37,7 @@ pub(crate) struct Leadership {
     config: Arc<Config>,
     pub evidence: Evidence,
     handover: Handover,
+    pub health: Health,
     /// A leader whose process has exited, until it has a successor or is heard of again, and the split votes since.
     gone_leader: Option<(u64, u32)>,
     /// The leader and the term, as last reported by [`Output::Leader`].
@@ -45,6 +50,7 @@ impl Leadership {
         Leadership {
             evidence: Evidence::new(config.clone()),
             handover: Handover::default(),
+            health: Health::new(config.clone()),
             gone_leader: None,
             reported: (node.leader(), node.term()),
             was_leader: false,

@@ -34,9 +34,10 @@ pub use config::{AutoCompaction, AutoDefrag, Config, Identity, Incarnation, Star
 pub use damage::{Damage, Part};
 pub use database::Pressure;
 pub use error::{Fatal, OpenError};
-pub use extensions::MSG_BOUND_PROPOSAL;
+pub use extensions::{MSG_BOUND_PROPOSAL, MSG_REPORT};
 pub use ids::RequestIds;
 pub use io::{DatabaseJob, DatabaseReport, Input, Output, Proposal, SpaceEvent};
+pub use leadership::{Advantage, Condition, Sickness};
 pub use legacy::{LegacyData, check_legacy_data};
 pub use node::Node;
 pub use observer::{Observer, Work};

@@ -29,7 +29,7 @@ use crate::error::{Fatal, OpenError};
 use crate::followers::Followers;
 use crate::ids::RequestIds;
 use crate::io::{Outbox, Output};
-use crate::leadership::Leadership;
+use crate::leadership::{Condition, Leadership};
 use crate::log::Log;
 use crate::node::Node;
 use crate::origins::Origins;
@@ -212,6 +212,10 @@ impl<D: Disk> Replica<D> {
 
     pub fn pressure(&self) -> Pressure {
         self.database.pressure(&self.state)
+    }
+
+    pub fn condition(&self) -> &Condition {
+        &self.leadership.health.condition
     }
 
     pub fn identity(&self) -> Identity {

@@ -508,6 +508,7 @@ fn help_lists_the_same_flags() {
             "audit-log-output",
             "audit-log-read-prefixes",
             "auto-defrag",
+            "avoid-sick-members",
             "client-statistics",
             "config-file",
             "on-damage",

@@ -11,7 +11,7 @@ use crate::database::snapshot_of;
 use crate::error::Fatal;
 use crate::extensions::MSG_BOUND_PROPOSAL;
 use crate::io::{DatabaseReport, Input, Output};
-use crate::leadership::Obstacles;
+use crate::leadership::{Obstacles, Progress};
 use crate::writer::PersistJob;
 
 impl<D: Disk> Replica<D> {
@@ -49,6 +49,8 @@ impl<D: Disk> Replica<D> {
             Input::Defragment => self.database.defragmentation.request_for_client(),
             Input::DiskFull(is_full) => self.database.quota.is_disk_full = is_full,
             Input::TransferLeader(id) => node.transfer_leader(id)?,
+            Input::Leaving(is_leaving) => self.leadership.health.is_leaving = is_leaving,
+            Input::Clients(ids) => self.leadership.health.set_clients(ids),
             Input::Versions(servers) if node.is_leader() => self.duties.update_version(&servers, state, out, now),
             Input::Versions(_) => {}
             // The limit lets the election timer expire at most once.
@@ -76,6 +78,16 @@ impl<D: Disk> Replica<D> {
         self.leadership.tick(&obstacles, node, state, now)?;
         self.followers.retry_snapshots(node, now)?;
 
+        let progress = Progress {
+            committed: node.committed(),
+            applied: state.applied().index,
+            has_leader: node.leader() != raft::NONE,
+            is_busy: state.is_applying() || self.database.is_copying(state),
+        };
+        let has_alarm = state.alarms().list(0).iter().any(|alarm| alarm.member_id == node.id());
+        let is_unfit = has_alarm || backlogs.log_hangs() || state.backend().db().damage().is_some();
+        self.leadership.health.tick(progress, is_unfit, node, out, now)?;
+
         self.applier.reads.tick(now);
         self.round.acks.tick(node.term(), &mut out.messages);
         self.round.has_watchers = state.store().watch_hub().has_watchers();
@@ -93,8 +105,9 @@ impl<D: Disk> Replica<D> {
 
     fn receive(&mut self, message: Message, now: Uptime) -> Result<(), Fatal> {
         self.leadership.heard_of(message.from);
+        self.leadership.health.receive(&message, &self.node, &mut self.out, now);
         let (kind, is_bound) = (message.r#type(), message.r#type == MSG_BOUND_PROPOSAL);
-        // Peers send snapshots with their database, and storage messages are local.
+        // Peers send snapshots with their database. Storage messages are local, and so are types that raft does not know.
         if !is_bound && (kind == MessageType::MsgSnap || raft::is_local(kind) || raft::is_local_target(message.from)) {
             return Ok(());
         }

@@ -119,6 +119,7 @@ impl<D: Disk> Replica<D> {
             self.handle_ready()?;
         }
         self.update_leader(now);
+        self.leadership.health.observe_log(self.durability.queue(), now);
 
         let Self { node, state, out, .. } = self;
         let other_origins = self.origins.followers_to_replace(node, state, now);

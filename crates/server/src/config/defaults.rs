@@ -12,6 +12,7 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("max-wals", "5"),
     ("quota-backend-bytes", "0"),
     ("quota-compaction", "true"),
+    ("avoid-sick-members", "true"),
     ("auto-defrag", "on"),
     ("thread-layout", "auto"),
     ("on-damage", "stop"),

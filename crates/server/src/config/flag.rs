@@ -341,6 +341,10 @@ pub(super) static FLAGS: &[Flag] = flags! {
     "memory-mlock" Bool "No effect: the database is not mapped into memory." => |c, v| boolean(&mut c.memory_mlock, v);
     "quota-backend-bytes" Number "Maximum size of the database (0: 2 GiB, negative: unlimited)."
         => |c, v| number(&mut c.quota_backend_bytes, v);
+    "avoid-sick-members" Bool
+        "Hand the leadership to a member that is clearly better, and send clients that also use other members away from a \
+         sick one. etcd does not have this flag."
+        => |c, v| boolean(&mut c.avoid_sick_members, v);
     "quota-compaction" Bool
         "At 90% of the quota, compact the history, if automatic compaction is configured or Kubernetes compacts it. \
          Also disarm this member's NOSPACE alarm once its cause is gone. etcd does not have this flag."

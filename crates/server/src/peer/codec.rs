@@ -98,7 +98,8 @@ impl Encoder {
         match self.kind {
             StreamKind::Message => put_frame(message, out),
             StreamKind::MsgApp => {
-                let continues = self.position.index == message.index
+                let continues = message.r#type() == MessageType::MsgApp
+                    && self.position.index == message.index
                     && self.position.term == message.log_term
                     && message.log_term == message.term;
                 if continues {

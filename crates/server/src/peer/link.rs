@@ -104,6 +104,12 @@ impl Link {
     }
 
     pub fn send(&self, message: Message) {
+        // A report measures the stream of entries, so it takes no other way.
+        if message.r#type == replica::MSG_REPORT {
+            self.msgapp_queue.push(message).ok();
+            return;
+        }
+
         let is_snapshot = message.r#type() == MessageType::MsgSnap;
         let queue = if message.r#type() == MessageType::MsgApp && self.msgapp_queue.is_attached() {
             &self.msgapp_queue

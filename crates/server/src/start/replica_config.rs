@@ -61,6 +61,11 @@ pub(super) fn translate(config: &Config) -> Result<replica::Config, config::Erro
         election_ticks: config.election_ticks(),
         pre_vote: config.pre_vote,
         fast_renewals: config.features.fast_lease_keep_alive,
+        avoids_sick_members: config.avoid_sick_members,
+        // Longer timeouts say that longer delays are normal. Shorter ones do not make short delays matter.
+        report_period: defaults
+            .report_period
+            .max(Duration::from_millis(config.election_timeout_ms)),
         snapshot_count: config.snapshot_count.max(1),
         catch_up_entries: config.snapshot_catchup_entries,
         backlog_bytes,

@@ -206,6 +206,8 @@ impl World {
             election_ticks: world.election_ticks,
             pre_vote: world.pre_vote,
             fast_renewals: world.fast_renewals,
+            // Faults last for a few election timeouts, which must be enough to act on them.
+            report_period: uptime(world.tick.max(world.election_timeout() / 4)),
             snapshot_count: world.snapshot_count,
             catch_up_entries: world.catch_up_entries,
             memory_interval: world.memory_interval,
