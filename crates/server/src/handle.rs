@@ -6,6 +6,7 @@
 
 mod command;
 mod departure;
+mod detours;
 mod encoded;
 mod propose;
 mod quota;
@@ -31,6 +32,7 @@ use tokio::sync::{oneshot, watch};
 
 pub use self::command::Command;
 pub(crate) use self::command::{CommandSender, CommandSignal, Done};
+pub(crate) use self::detours::{Detours, Presence};
 pub use self::encoded::EncodedRequest;
 pub use self::reply::{Completion, ConnectionReply, Reply};
 pub use self::snapshot::Database;
@@ -46,6 +48,9 @@ use crate::listener::Refusal;
 use crate::metrics::Metrics;
 
 pub use replica::state_machine::Response;
+
+/// Election timeouts without a leader after which streams end. An election takes up to two.
+pub(crate) const NO_LEADER_TIMEOUTS: u32 = 3;
 
 /// Limits that are fixed for the lifetime of the run loop.
 #[derive(Debug, Clone)]
@@ -170,6 +175,10 @@ impl Handle {
         self.shared.refuses_clients.subscribe()
     }
 
+    pub(crate) fn detours(&self) -> &Arc<Detours> {
+        &self.shared.status.detours
+    }
+
     /// Subscribes to leader changes.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.shared.leadership.subscribe()
@@ -209,6 +218,7 @@ impl Handle {
             proposals_pending: status.proposals_pending.load(Ordering::Relaxed),
             proposals_failed: status.proposals_failed.load(Ordering::Relaxed),
             stall: *status.stall.lock(),
+            sickness: *status.sickness.lock(),
             is_disk_full: status.waiting_for_space.load(Ordering::Relaxed) > 0,
         }
     }

@@ -26,7 +26,7 @@ use tokio::net::{TcpListener, TcpSocket, UnixListener};
 
 pub use body::RequestBody;
 pub use connection::{Connection, set_options};
-pub use http2::{Calls, KEEP_ALIVE_PATH, Refusal, owned_fields};
+pub use http2::{Calls, Detour, KEEP_ALIVE_PATH, Refusal, Served, owned_fields, send_away};
 pub use serve::{HttpOptions, Services, Stop, serve, serve_http1, stopped};
 
 use crate::config::Url;

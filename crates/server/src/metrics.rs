@@ -234,6 +234,8 @@ metrics! {
         "Clients that were disconnected because they did not read their responses while memory was short.";
     database_commit: Histogram "quorate_server_database_commit_duration_seconds" millis(),
         "The duration of whole database commits, which may share the disk with the log for seconds.";
+    sick: GaugeFamily "quorate_server_sick" Family::new(&["cause"], Gauge::default),
+        "1 for the cause by which this member is much slower than most others, or cut off from them.";
     frees_space: Gauge "quorate_server_frees_space" Gauge::default(),
         "1 if the member compacts and defragments by itself near its quota, so that only live data can fill it.";
     quota_compactions: Counter "quorate_server_quota_compactions_total" Counter::default(),

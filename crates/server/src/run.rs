@@ -17,6 +17,7 @@ mod drain;
 mod log_messages;
 mod observer;
 mod outputs;
+mod refusals;
 mod shared;
 mod space_events;
 mod threads;
@@ -36,6 +37,7 @@ use replica::{DatabaseJob, Fatal, Input, LogWriter, PersistJob, Replica};
 use tokio::sync::oneshot;
 
 use self::drain::Drain;
+use self::refusals::Refusals;
 use self::space_events::CutReports;
 use self::waiters::Waiters;
 use self::waiting_writes::WaitingWrites;
@@ -44,7 +46,6 @@ use crate::handle::{
     Command, CommandSender, CommandSignal, Handle, Leadership, Limits, PeerSender, Shared, SharedStatus,
     SnapshotWriters, Withdrawals,
 };
-use crate::listener::Refusal;
 use crate::metrics::Metrics;
 use crate::pacing::DiskPacer;
 
@@ -123,6 +124,7 @@ pub fn start(
         early_election: settings.early_election,
         removed_at: None,
         drain: Drain::default(),
+        refusals: Refusals::default(),
         replica,
         commands,
         sender,
@@ -248,6 +250,7 @@ struct RunLoop {
     early_election: bool,
     removed_at: Option<Instant>,
     drain: Drain,
+    refusals: Refusals,
     last_sweep: Instant,
     /// As last logged.
     stalled: bool,
@@ -340,33 +343,14 @@ impl RunLoop {
         }
 
         // The others no longer accept what a removed member forwards.
-        let is_removed = self.removed_at.is_some();
-        if stalled || is_removed {
+        if stalled || self.removed_at.is_some() {
             for id in self.waiters.time_out() {
                 self.feed(Input::Cancel(id))?;
             }
         }
 
         self.drain.tick(self.waiters.finished_requests(), now);
-        let is_draining = self.drain.is_active(now, self.shared.limits.election_timeout);
-        // Clients are sent to other members if this one is about to be removed, or if its disk hangs while another
-        // member leads. Lease renewals need no disk, and their clients may know no other endpoint.
-        let refuses = if is_removed {
-            Refusal::Everything
-        } else if is_draining || (stalled && !self.replica.is_leader() && self.replica.leader() != 0) {
-            let applied = self.replica.applied();
-            Refusal::AllButRenewals { applied }
-        } else {
-            Refusal::Nothing
-        };
-        self.shared.refuses_clients.send_if_modified(|current| {
-            // Only the variant is compared, so `applied` remains the index at which the refusal started.
-            let is_new = std::mem::discriminant(current) != std::mem::discriminant(&refuses);
-            if is_new {
-                *current = refuses;
-            }
-            is_new
-        });
+        self.tick_refusals(now)?;
 
         self.elect_early(now)?;
         if now.duration_since(self.last_sweep) > SWEEP_INTERVAL {

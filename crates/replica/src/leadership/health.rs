@@ -38,6 +38,8 @@ const CONFIRMATIONS: u32 = 3;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Condition {
     pub sickness: Option<Sickness>,
+    /// It is sick, and its watchers get their events several periods late, if at all.
+    pub is_far_behind: bool,
     /// While this member is sick: the clients that have called a peer which is well.
     pub clients_elsewhere: BTreeSet<u64>,
     /// The last handover that this member has started: its term, to whom, and why.
@@ -168,6 +170,8 @@ impl Health {
             None => self.doubt = self.doubt.saturating_sub(1),
         }
         self.condition.sickness.take_if(|_| self.doubt == 0);
+        let far = (CONFIRMATIONS * period).as_micros() as u64;
+        self.condition.is_far_behind = self.condition.sickness.is_some() && self.row.lag >= Some(far);
         // A peer that is not heard any more counts with its last report.
         let is_useful = self.condition.sickness.is_some() && self.config.avoids_sick_members;
         let well = self

@@ -23,15 +23,12 @@ use crate::clients::demand::Demand;
 use crate::clients::operations::Subject;
 use crate::clients::statistics::LARGE_LIST_BYTES;
 use crate::error::Error;
-use crate::handle::{Handle, with_deadline};
+use crate::handle::{Handle, NO_LEADER_TIMEOUTS, with_deadline};
 use crate::listener::stopped;
 use crate::member::Member;
 use crate::metadata::Metadata;
 use crate::method::{Method, MethodType};
 use crate::metrics::MethodMetrics;
-
-/// Election timeouts without a leader after which streams that require one are closed.
-const NO_LEADER_TIMEOUTS: u32 = 3;
 
 tokio::task_local! {
     /// The audit record of the unary call whose handler is running.
@@ -440,18 +437,33 @@ pub(super) async fn leader_lost(handle: Handle) {
     }
 }
 
-/// Resolves with the reason when the server must close a stream: shutdown, or the loss of a required leader.
-pub(super) async fn close_reason(member: Arc<Member>, requires_leader: bool) -> Error {
-    let mut stop = member.stop.clone();
-    let leader_lost = async {
-        if requires_leader {
-            leader_lost(member.handle.clone()).await
-        } else {
-            std::future::pending().await
+/// A long-lived stream.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Stream {
+    /// With the [identity](Api::identity) and the origin of its client.
+    Watch(Option<(u64, u64)>),
+    Renewals,
+}
+
+/// Resolves with the reason when the server must close a stream: shutdown, the loss of a required leader, or that its
+/// client would wait here in vain.
+pub(super) async fn close_reason(member: Arc<Member>, stream: Stream, requires_leader: bool) -> Error {
+    let (handle, mut stop) = (&member.handle, member.stop.clone());
+    let mut refusals = handle.refuses_clients();
+    let at_start = refusals.borrow().detour();
+    let must_leave = |refusal: &crate::listener::Refusal| match (stream, refusal.detour()) {
+        (Stream::Renewals, detour) => detour.end_renewals > at_start.end_renewals,
+        (Stream::Watch(client), detour) => {
+            let has_other_way = client.is_some_and(|(client, origin)| handle.detours().sends_away(origin, client));
+            has_other_way || detour.end_watches > at_start.end_watches
         }
     };
     tokio::select! {
         () = stopped(&mut stop) => Error::Stopped,
-        () = leader_lost => Error::NoLeader,
+        () = leader_lost(handle.clone()), if requires_leader => Error::NoLeader,
+        // Go's client closes a watch for good on "no leader", and resumes it after other errors with this code.
+        true = async { refusals.wait_for(must_leave).await.is_ok() } => {
+            if requires_leader && handle.leader() == 0 { Error::NoLeader } else { Error::Timeout }
+        }
     }
 }

@@ -12,6 +12,7 @@ use crate::auth::Caller;
 use crate::clients::ClientName;
 use crate::clients::audit::{Line, Origin};
 use crate::error::Error;
+use crate::metadata::Metadata;
 use crate::method::Method;
 
 #[tonic::async_trait]
@@ -54,6 +55,17 @@ impl Clients for Api {
 impl Api {
     pub(super) fn client(&self, caller: &Caller) -> ClientName {
         self.client.of_caller(caller)
+    }
+
+    /// The client as all members know it. `None` on this machine, and for a token that this member does not know. Only a
+    /// token names a user here, because the certificate is part of the origin already.
+    pub(super) fn identity(&self, metadata: &Metadata) -> Option<u64> {
+        self.connection.origin?;
+        match metadata.token.as_ref().map(|_| self.caller_now(metadata)) {
+            Some(Some(Caller::User(user))) => self.connection.client(&user.username),
+            Some(None) => None,
+            Some(Some(_)) | None => self.connection.client(""),
+        }
     }
 
     /// `None` without an audit log.

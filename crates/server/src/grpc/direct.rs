@@ -9,6 +9,7 @@
 //! - Everything that has arrived is read before it is given to the run loop, so a write whose cancellation has arrived
 //!   too is not proposed. Linearizable reads share a confirmation.
 
+mod detour;
 mod encode;
 mod keep_alive;
 mod pending;
@@ -27,6 +28,7 @@ use replica::state_machine::mvcc::cost::TINY_READ_BYTES;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
+use self::detour::Detour;
 use self::encode::{Part, Sender};
 use self::keep_alive::KeepAlives;
 use self::pending::{Pending, PendingCall, PendingRead};
@@ -42,7 +44,7 @@ use crate::clients::ClientName;
 use crate::error::Error;
 use crate::handle::Completion;
 use crate::inbox::Inbox;
-use crate::listener::{Calls, KEEP_ALIVE_PATH, owned_fields};
+use crate::listener::{Calls, KEEP_ALIVE_PATH, Served, owned_fields, send_away};
 use crate::member::is_short;
 use crate::metadata::Metadata;
 use crate::method::Method;
@@ -58,6 +60,7 @@ pub struct DirectCalls {
     incomplete: HashMap<u32, Incomplete>,
     pending: Pending,
     keep_alives: KeepAlives,
+    detour: Detour,
     /// Calls that were passed to the service, by stream.
     passed_on: HashMap<u32, AbortOnDropHandle<()>>,
     parts: Arc<Inbox<(u32, Part)>>,
@@ -108,6 +111,7 @@ impl DirectCalls {
         DirectCalls {
             pending: Pending::new(api.member.handle.clone()),
             keep_alives: KeepAlives::new(api.clone()),
+            detour: Detour::new(api.clone()),
             api,
             message_bytes_max,
             incomplete: HashMap::new(),
@@ -123,6 +127,9 @@ impl DirectCalls {
         let metadata = &call.metadata;
         let result = match read_message(message, self.message_bytes_max) {
             Err(status) => Err(status),
+            Ok(message) if self.detour.refuses_message(call.method, metadata, message) => {
+                return send_away(stream, http);
+            }
             Ok(message) => match call.method {
                 Method::Put => self.write::<PutRequest>(stream, metadata, message),
                 Method::DeleteRange => self.write::<DeleteRangeRequest>(stream, metadata, message),
@@ -294,21 +301,23 @@ fn expected_len(data: &[u8]) -> usize {
 }
 
 impl Calls for DirectCalls {
-    /// Returns `false` to leave the call to the service.
-    fn start(&mut self, stream: u32, head: &RequestHead) -> bool {
+    fn start(&mut self, stream: u32, head: &RequestHead) -> Served {
+        if self.detour.refuses_call(head) {
+            return Served::Elsewhere;
+        }
         let method = match head.path.as_ref() {
             b"/etcdserverpb.KV/Put" => Method::Put,
             b"/etcdserverpb.KV/Range" => Method::Range,
             b"/etcdserverpb.KV/Txn" => Method::Txn,
             b"/etcdserverpb.KV/DeleteRange" => Method::DeleteRange,
             KEEP_ALIVE_PATH => Method::LeaseKeepAlive,
-            _ => return false,
+            _ => return Served::ByService,
         };
         let is_grpc = head
             .get("content-type")
             .is_some_and(|kind| kind.starts_with(b"application/grpc"));
         if !is_grpc || head.get("grpc-encoding").is_some_and(|encoding| encoding != "identity") {
-            return false;
+            return Served::ByService;
         }
 
         self.api.connection.record_call();
@@ -317,10 +326,10 @@ impl Calls for DirectCalls {
             self.api.queue.never_pause();
             // The service watches the leader for clients that require one.
             if metadata.requires_leader {
-                return false;
+                return Served::ByService;
             }
             let Some(caller) = self.api.check_now(method, &metadata) else {
-                return false;
+                return Served::ByService;
             };
 
             self.streams
@@ -339,7 +348,15 @@ impl Calls for DirectCalls {
                 },
             );
         }
-        true
+        Served::Directly
+    }
+
+    fn is_remote(&self) -> bool {
+        self.api.connection.origin.is_some()
+    }
+
+    fn was_sent_away(&self) -> bool {
+        self.detour.was_sent_away()
     }
 
     fn receive(&mut self, stream: u32, data: &[u8], is_last: bool, http: &mut Connection) {
@@ -400,8 +417,8 @@ impl Calls for DirectCalls {
         }
     }
 
-    fn stop(&mut self, http: &mut Connection) {
-        self.keep_alives.stop(http);
+    fn end_renewals(&mut self, reason: Error, http: &mut Connection) {
+        self.keep_alives.end_all(&reason, http);
     }
 
     fn has_tasks(&self) -> bool {

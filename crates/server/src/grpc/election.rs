@@ -92,7 +92,7 @@ impl Election for Api {
                     call.error = result.err();
                     Code::Ok
                 }
-                error = close_reason(member, call.requires_leader) => {
+                error = close_reason(member, super::call::Stream::Watch(None), call.requires_leader) => {
                     let status = status(error);
                     let code = status.code();
                     responses.send(Err(status)).await.ok();

@@ -16,7 +16,7 @@ use replica::state_machine::quota::LEASE_COST;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::barrier::Precondition;
-use super::call::{Call, close_reason, count_stream_failure, status};
+use super::call::{Call, Stream, close_reason, count_stream_failure, status};
 use super::generator::{Generator, Items};
 use super::limits::patience;
 use super::propose::propose;
@@ -78,7 +78,7 @@ impl Lease for Api {
         let mut requests = request.into_inner();
         let api = Arc::new(self.clone());
         let stream = Generator::new(|responses| async move {
-            let closed = close_reason(api.member.clone(), call.requires_leader);
+            let closed = close_reason(api.member.clone(), Stream::Renewals, call.requires_leader);
             let code = tokio::select! {
                 code = keep_alive(api, metadata, &mut requests, &responses, &call) => code,
                 error = closed => {

@@ -34,6 +34,8 @@ const DISK_FULL: &str = "the disk is full: writes wait until there is space";
 const SCRUBBED_KEY: &str = "quorate-scrubbed";
 /// The response metadata of Status by which the operator knows that it need not free this member's space.
 const FREES_SPACE_KEY: &str = "quorate-frees-space";
+/// Why the member is sick. It is not among the errors of the response, which Cluster API takes for a failure.
+const SICK_KEY: &str = "quorate-sick";
 /// The response metadata of Status with a [`SpaceReport`].
 const SPACE_KEY: &str = "quorate-space-bin";
 /// Clients limit the size of metadata, some to 8 KiB.
@@ -99,6 +101,10 @@ impl Maintenance for Api {
         let scrubbed = self.member.metrics.database_verified.get();
         if scrubbed > 0 {
             response.metadata_mut().insert(SCRUBBED_KEY, scrubbed.into());
+        }
+        let sickness = self.member.handle.status().sickness;
+        if let Some(Ok(sentence)) = sickness.map(|sickness| sickness.to_string().parse()) {
+            response.metadata_mut().insert(SICK_KEY, sentence);
         }
         if self.member.metrics.frees_space.get() > 0 {
             response.metadata_mut().insert(FREES_SPACE_KEY, 1.into());

@@ -28,7 +28,7 @@ pub(super) use self::events::Unread;
 use self::message::{EventView, Messages};
 use self::output::Output;
 pub(super) use self::watchers::ClientWatchers;
-use super::call::{Call, close_reason, count_stream_failure, status};
+use super::call::{Call, Stream, close_reason, count_stream_failure, status};
 use super::encoded::{self, Item, NoMessages};
 use super::generator::Generator;
 use super::{Api, message_bytes_max};
@@ -68,12 +68,13 @@ async fn serve(api: &Api, request: Request<Streaming<WatchRequest>>) -> Result<G
         progress_interval: with_jitter(member.config.watch_progress_interval()),
         ..StreamOptions::default()
     };
+    let client = api.identity(&(&metadata).into()).zip(api.connection.origin);
     let watchers = ClientWatchers::open(api, (&metadata).into(), options);
     let lag = member.clients.statistics.clone().map(WatchLag::new);
     let flow = member.memory.flow();
 
     Ok(Generator::new(|items| async move {
-        let closed = close_reason(member.clone(), call.requires_leader);
+        let closed = close_reason(member.clone(), Stream::Watch(client), call.requires_leader);
         let mut session = Session {
             member,
             watchers,

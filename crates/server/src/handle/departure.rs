@@ -1,5 +1,6 @@
 //! What a member does before it stops or is removed, so that clients do not notice.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::timeout;
@@ -11,6 +12,11 @@ impl Handle {
     /// A member that takes longer to drain its clients is removed anyway. This is less than the grace period of its
     /// connections, one of which may carry the request for the removal.
     pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+    /// From now on, no leader hands over to this member by itself.
+    pub fn announce_stop(&self) {
+        self.shared.status.is_stopping.store(true, Ordering::Relaxed);
+    }
 
     /// Transfers leadership to the voter that has been connected for longest (etcd server/etcdserver/server.go,
     /// TryTransferLeadershipOnShutdown).

@@ -7,7 +7,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use proto::etcdserverpb::{AlarmMember, Member};
-use replica::{Pressure, Stall};
+use replica::{Pressure, Sickness, Stall};
 
 /// A snapshot of the member's counters. They are read one by one, so they may be from slightly different instants.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -41,6 +41,7 @@ pub struct Status {
     /// Writes wait because the disk is full.
     pub is_disk_full: bool,
     pub stall: Option<Stall>,
+    pub sickness: Option<Sickness>,
 }
 
 impl Status {
@@ -74,6 +75,7 @@ pub(crate) struct SharedStatus {
     /// The last early compaction that this member has made.
     pub last_cut: Mutex<Option<(Instant, proto::quoratepb::HistoryCut)>>,
     pub published: AtomicBool,
+    pub is_stopping: AtomicBool,
     pub has_unchecked_origin: AtomicBool,
     pub has_mixed_origins: AtomicBool,
     pub leader_changes: AtomicU64,
@@ -82,6 +84,8 @@ pub(crate) struct SharedStatus {
     /// How many worker threads wait for space on the disk.
     pub waiting_for_space: Arc<AtomicUsize>,
     pub stall: Mutex<Option<Stall>>,
+    pub sickness: Mutex<Option<Sickness>>,
+    pub detours: Arc<super::Detours>,
 }
 
 /// The current leader as this member knows it.

@@ -61,6 +61,7 @@ impl Gateway {
     pub fn new(member: &Arc<Member>, connection: &Connection) -> Gateway {
         let connection = Arc::new(Connection {
             common_name: None,
+            origin: None,
             ..connection.clone()
         });
         let request_bytes = usize::try_from(member.config.max_request_bytes).unwrap_or(usize::MAX);

@@ -1,7 +1,7 @@
 //! Accepting a connection: socket options, TLS handshake and the client's identity.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -34,6 +34,9 @@ pub struct Connection {
     pub secure: bool,
     /// The common name of the verified client certificate, which may be empty; `None` without a certificate.
     pub common_name: Option<String>,
+    /// A hash of the client's address and certificate, the same on all members. `None` for a client on this machine,
+    /// whose address says nothing about it.
+    pub origin: Option<u64>,
     pub turn: Arc<Turn>,
     /// Set by the first gRPC call, also through the gateway. Other connections do not count as client traffic.
     pub has_calls: Arc<AtomicBool>,
@@ -42,6 +45,33 @@ pub struct Connection {
 impl Connection {
     pub fn record_call(&self) {
         self.has_calls.store(true, Ordering::Relaxed);
+    }
+
+    /// A hash of the origin and a user's name.
+    pub fn client(&self, user: &str) -> Option<u64> {
+        Some(hash(&self.origin?.to_be_bytes(), user.as_bytes()))
+    }
+}
+
+fn hash(fixed: &[u8], variable: &[u8]) -> u64 {
+    let digest = ring::digest::digest(&ring::digest::SHA256, &[fixed, variable].concat());
+    digest
+        .as_ref()
+        .first_chunk()
+        .map_or(0, |bytes| u64::from_be_bytes(*bytes))
+}
+
+/// The address of a client on another machine.
+fn foreign_address(socket: &ClientSocket) -> Option<Ipv6Addr> {
+    let Either::Left(tcp) = &socket.stream else { return None };
+    let (remote, local) = (
+        socket.remote?.ip().to_canonical(),
+        tcp.local_addr().ok()?.ip().to_canonical(),
+    );
+    match remote {
+        _ if remote.is_loopback() || remote == local => None,
+        IpAddr::V4(address) => Some(address.to_ipv6_mapped()),
+        IpAddr::V6(address) => Some(address),
     }
 }
 
@@ -82,6 +112,7 @@ pub(super) async fn handshake(
     let Some(tls) = tls.filter(|_| !is_plaintext) else {
         let connection = Connection {
             remote,
+            origin: foreign_address(&stream).map(|address| hash(&address.octets(), b"")),
             ..Connection::default()
         };
         return Some((Either::Left(stream), connection, None));
@@ -130,7 +161,7 @@ async fn tls_handshake(
     remote: Option<SocketAddr>,
     tls: &Tls,
 ) -> Result<Option<(MaybeTlsStream, Connection, Option<Admitted>)>, HandshakeError> {
-    let configs = tls.server_configs()?;
+    let (configs, address) = (tls.server_configs()?, foreign_address(&stream));
     let handshake = async {
         let start = tokio_rustls::LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
         let config = configs.select(&start.client_hello());
@@ -150,6 +181,7 @@ async fn tls_handshake(
     let connection = Connection {
         remote,
         secure: true,
+        origin: address.map(|address| hash(&address.octets(), chain.first().map_or(b"", |leaf| leaf))),
         common_name,
         ..Connection::default()
     };

@@ -41,10 +41,10 @@ use tokio::time::Sleep;
 use tokio_util::io::{poll_read_buf, poll_write_buf};
 use tokio_util::task::AbortOnDropHandle;
 
-pub use self::calls::Calls;
+pub use self::calls::{Calls, Served};
 use self::keepalive::Keepalive;
 use self::memory::{BUFFER_BYTES, ConnectionMemory};
-pub use self::refusal::{KEEP_ALIVE_PATH, Refusal};
+pub use self::refusal::{Detour, KEEP_ALIVE_PATH, Refusal, send_away};
 use self::response::Credit;
 pub(super) use self::response::Mail;
 pub use self::response::owned_fields;
@@ -88,7 +88,8 @@ where
             .map_or(Refusal::Nothing, |refuses| *refuses.borrow_and_update())
     };
     // Without a response to its preface, the client uses its other endpoints meanwhile.
-    if matches!(current_refusal(), Refusal::AllButRenewals { .. }) {
+    let was_sent_away = calls.as_ref().is_some_and(|calls| calls.was_sent_away());
+    if was_sent_away || matches!(current_refusal(), Refusal::AllButRenewals { .. }) {
         tokio::time::sleep(refusal::ACCEPT_DELAY).await;
     }
     let refusal = current_refusal();
@@ -125,6 +126,7 @@ where
     };
 
     let result = loop {
+        let before = connection.refusal.detour();
         connection.refusal = tokio::select! {
             biased;
             result = poll_fn(|cx| connection.poll(cx)) => break result,
@@ -139,6 +141,10 @@ where
         // that this task serves.
         match connection.refusal {
             Refusal::Nothing => continue,
+            Refusal::Detour(detour) => {
+                connection.follow(detour, before);
+                continue;
+            }
             Refusal::AllButRenewals { .. } => connection.http.shut_down(),
             Refusal::Everything => connection.shut_down(),
         }
@@ -233,7 +239,18 @@ where
     fn shut_down(&mut self) {
         self.http.shut_down();
         if let Some(calls) = &mut self.calls {
-            calls.stop(&mut self.http);
+            calls.end_renewals(Error::Stopped, &mut self.http);
+        }
+    }
+
+    /// Calls that are open continue on this connection for as long as they last.
+    fn follow(&mut self, detour: Detour, before: Detour) {
+        let Some(calls) = &mut self.calls else { return };
+        if detour.reconnect > before.reconnect && calls.is_remote() {
+            self.http.shut_down();
+        }
+        if detour.end_renewals > before.end_renewals {
+            calls.end_renewals(Error::Timeout, &mut self.http);
         }
     }
 
@@ -391,20 +408,21 @@ where
     fn on_event(&mut self, event: Event<'_>) {
         match event {
             // While its disk hangs or its removal is near, the member refuses requests that need log entries beyond
-            // those it has applied. Clients retry a refused stream on another connection.
+            // those it has applied.
             Event::Request { stream, .. }
                 if matches!(self.refusal, Refusal::AllButRenewals { .. })
                     && self.refusal.covers(refusal::needed_index(self.http.request())) =>
             {
-                self.http.shut_down();
-                self.http.reset(stream, ErrorCode::RefusedStream);
+                send_away(stream, &mut self.http);
             }
             Event::Request { stream, is_last } => {
                 // `calls` serves the frequent calls on this task. They all have a body, so a request that ends with its
                 // headers goes to the service.
                 let calls = self.calls.as_mut().filter(|_| !is_last);
-                if !calls.is_some_and(|calls| calls.start(stream, self.http.request())) {
-                    self.start_task(stream, is_last);
+                match calls.map_or(Served::ByService, |calls| calls.start(stream, self.http.request())) {
+                    Served::Directly => {}
+                    Served::ByService => self.start_task(stream, is_last),
+                    Served::Elsewhere => send_away(stream, &mut self.http),
                 }
             }
             Event::Data { stream, data, is_last } => {

@@ -30,7 +30,7 @@ pub(super) fn heartbeat_late(interval: Duration, late: Duration) {
         heartbeat_interval = ?interval,
         expected_duration = ?(2 * interval),
         exceeded_duration = ?late.saturating_sub(interval),
-        "leader failed to send out heartbeat on time; took too long, leader is overloaded likely from slow disk"
+        "leader failed to send out heartbeat on time; the process was paused, or lacks CPU time"
     );
 }
 

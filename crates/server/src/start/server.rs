@@ -117,6 +117,7 @@ impl Server {
     pub async fn stop(mut self) -> ExitReason {
         let member = self.member.clone();
         tracing::info!(name = member.config.name, "closing etcd server");
+        member.handle.announce_stop();
         member.handle.hand_over_leadership(LEADER_TRANSFER_TIMEOUT).await;
         self.stop.send_replace(true);
         self.monitors.shutdown().await;

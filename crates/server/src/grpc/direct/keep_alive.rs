@@ -77,10 +77,9 @@ impl KeepAlives {
         self.streams.remove(&stream).is_some()
     }
 
-    /// Ends all streams, because the member stops.
-    pub fn stop(&mut self, http: &mut Connection) {
+    pub fn end_all(&mut self, reason: &Error, http: &mut Connection) {
         for (stream, state) in self.streams.drain() {
-            end(stream, state, Err(status(Error::Stopped)), http);
+            end(stream, state, Err(status(reason.clone())), http);
         }
     }
 

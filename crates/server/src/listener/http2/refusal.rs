@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use http2::RequestHead;
+use http2::{Connection, ErrorCode, RequestHead};
 use tokio::sync::watch;
 
 pub const KEEP_ALIVE_PATH: &[u8] = b"/etcdserverpb.Lease/LeaseKeepAlive";
 const STATUS_PATH: &[u8] = b"/etcdserverpb.Maintenance/Status";
 
-/// How long a new connection waits during [`Refusal::AllButRenewals`]. A client regards a server without a response to
+/// How long a new connection waits if its calls would be refused. A client regards a server without a response to
 /// its preface as unavailable, so it uses its other endpoints meanwhile.
 pub(super) const ACCEPT_DELAY: Duration = Duration::from_millis(500);
 
@@ -17,6 +17,8 @@ pub(super) const ACCEPT_DELAY: Duration = Duration::from_millis(500);
 pub enum Refusal {
     #[default]
     Nothing,
+    /// It is sick, or has lost its leader. [`super::Calls`] refuses single calls of clients that have another way.
+    Detour(Detour),
     /// Its disk hangs while another member leads, or it may be about to be removed. Lease renewals need no disk, and
     /// their clients may know no other endpoint.
     AllButRenewals {
@@ -27,11 +29,31 @@ pub enum Refusal {
     Everything,
 }
 
+/// What a member that is sick or has lost its leader asks of its clients. Each request is made once for each number.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Detour {
+    /// Clients should reconnect, because a Service or a load balancer may then pick another member.
+    pub reconnect: Option<u32>,
+    /// Watch streams end, because they get no events here.
+    pub end_watches: Option<u32>,
+    /// Lease streams end, because their renewals do not reach a leader.
+    pub end_renewals: Option<u32>,
+    /// Changes with the clients that are sent away.
+    pub evidence: u32,
+}
+
 impl Refusal {
+    pub fn detour(self) -> Detour {
+        match self {
+            Refusal::Detour(detour) => detour,
+            _ => Detour::default(),
+        }
+    }
+
     /// Whether a request with this [`needed_index`] is refused.
     pub(super) fn covers(self, needed_index: u64) -> bool {
         match self {
-            Refusal::Nothing => false,
+            Refusal::Nothing | Refusal::Detour(_) => false,
             Refusal::AllButRenewals { applied } => needed_index > applied,
             Refusal::Everything => true,
         }
@@ -51,6 +73,12 @@ pub(super) fn needed_index(head: &RequestHead) -> u64 {
     let token = head.get("token").or_else(|| head.get("authorization"));
     let token = token.and_then(|token| std::str::from_utf8(token).ok());
     token.and_then(crate::metadata::token_index).unwrap_or(0)
+}
+
+/// Refuses a call that has had no effect. Clients retry such a stream on another connection, also a write.
+pub fn send_away(stream: u32, http: &mut Connection) {
+    http.shut_down();
+    http.reset(stream, ErrorCode::RefusedStream);
 }
 
 /// Waits for the next change.

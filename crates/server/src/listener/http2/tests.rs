@@ -15,6 +15,7 @@ use tokio::task::JoinHandle;
 
 use super::{Calls, UNSUBMITTED_BYTES_MAX};
 use crate::config::Url;
+use crate::listener::Served;
 use crate::listener::{HttpOptions, Listener, Services, SocketOptions, serve};
 use crate::memory::{Memory, STALL_CHECK_INTERVAL, STALLED_CHECKS};
 
@@ -55,8 +56,16 @@ struct QueuedCalls {
 }
 
 impl Calls for QueuedCalls {
-    fn start(&mut self, _: u32, _: &RequestHead) -> bool {
-        true
+    fn start(&mut self, _: u32, _: &RequestHead) -> Served {
+        Served::Directly
+    }
+
+    fn is_remote(&self) -> bool {
+        false
+    }
+
+    fn was_sent_away(&self) -> bool {
+        false
     }
 
     fn receive(&mut self, _: u32, data: &[u8], _: bool, _: &mut Connection) {
@@ -84,7 +93,7 @@ impl Calls for QueuedCalls {
     fn cancel(&mut self, _: u32) {}
     fn submit(&mut self) {}
     fn poll(&mut self, _: &mut Context<'_>, _: &mut Connection) {}
-    fn stop(&mut self, _: &mut Connection) {}
+    fn end_renewals(&mut self, _: crate::error::Error, _: &mut Connection) {}
     fn time_out(&mut self, _: Instant, _: &mut Connection) {}
 }
 
