@@ -9,7 +9,6 @@ mod compactor;
 mod versions;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use disk::Disk;
 use mutant::Bug;
@@ -23,9 +22,9 @@ use crate::config::Config;
 use crate::io::{Outbox, Output, Purpose};
 use crate::node::Node;
 
-/// Leases revoked at a time, and the time between two checks for expired ones (etcd server/lease/lessor.go).
-const LEASES_MAX: usize = 500;
-const LEASE_INTERVAL: Duration = Duration::from_millis(500);
+/// Leases revoked at a time, which is as many as another write may have to wait for. The next batch follows once this one
+/// is applied, or with the next tick.
+const REVOCATIONS_MAX: usize = 128;
 
 /// Checkpoints in one proposal (etcd server/lease/lessor.go, maxLeaseCheckpointBatchSize).
 const CHECKPOINTS_MAX: usize = 1000;
@@ -38,7 +37,8 @@ pub(crate) struct Duties {
     /// When these were proposed, until they are applied.
     pub publish_proposed: Option<Uptime>,
     pub version_proposed: Option<Uptime>,
-    leases_checked: Uptime,
+    /// The number of the last batch of revocations.
+    revocations: u64,
 }
 
 impl Duties {
@@ -71,8 +71,7 @@ impl Duties {
         }
 
         let revokes_leases = is_confirmed && (is_leader || mutant::planted(Bug::RevokeLeasesAfterStepDown));
-        if revokes_leases && now.saturating_sub(self.leases_checked) >= LEASE_INTERVAL {
-            self.leases_checked = now;
+        if revokes_leases {
             self.revoke_expired_leases(state, out, now);
             for checkpoints in state.due_checkpoints(now).chunks(CHECKPOINTS_MAX) {
                 let checkpoints = checkpoints.to_vec();
@@ -81,13 +80,28 @@ impl Duties {
         }
     }
 
-    fn revoke_expired_leases<D: Disk>(&self, state: &mut StateMachine<D>, out: &mut Outbox<D>, now: Uptime) {
-        let expired = state.expired_leases(now, LEASES_MAX);
+    /// Only the newest batch has a successor, so that those of ticks do not multiply.
+    pub fn revocations_applied<D: Disk>(
+        &mut self,
+        batch: u64,
+        state: &mut StateMachine<D>,
+        out: &mut Outbox<D>,
+        now: Uptime,
+    ) {
+        if batch == self.revocations {
+            self.revoke_expired_leases(state, out, now);
+        }
+    }
+
+    fn revoke_expired_leases<D: Disk>(&mut self, state: &mut StateMachine<D>, out: &mut Outbox<D>, now: Uptime) {
+        let expired = state.expired_leases(now, REVOCATIONS_MAX);
         if let Some(observer) = self.config.observer.as_ref().filter(|_| !expired.is_empty()) {
             observer.leases_expired(expired.len());
         }
-        for id in expired {
-            let request = out.propose(Purpose::Duty);
+        self.revocations += u64::from(!expired.is_empty());
+        for id in expired.iter().copied() {
+            let last = (expired.last() == Some(&id)).then_some(Purpose::Revocations(self.revocations));
+            let request = out.propose(last.unwrap_or(Purpose::Duty));
             request.lease_revoke = Some(LeaseRevokeRequest { id });
             // Revoking a lease requires permission to write its keys: the leader does it as root (etcd
             // server/auth/store.go, WithRoot).

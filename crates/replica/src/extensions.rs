@@ -21,6 +21,9 @@ pub const MSG_BOUND_PROPOSAL: i32 = 100;
 /// A member's figures. It takes the path of entries, so that its round trip is theirs, and is dropped without one.
 pub const MSG_REPORT: i32 = 101;
 
+/// The remaining times of the leases, from a leader that has handed over.
+pub const MSG_DEADLINES: i32 = 102;
+
 /// A message of our own. Without a term, it changes nothing in a member that does not know its type.
 pub(crate) fn message(kind: i32, from: u64, to: u64, content: &impl prost::Message) -> Message {
     Message {

@@ -278,6 +278,8 @@ pub(crate) enum Purpose {
     Alarm,
     /// Compacts the history at this revision, to make room.
     Cut(i64),
+    /// A leader's last revocation in the batch with this number.
+    Revocations(u64),
     /// A leader's decision. Nothing follows: if it is lost or refused, the next check proposes it again.
     Duty,
 }

@@ -10,6 +10,7 @@
 mod evidence;
 mod handover;
 mod health;
+mod succession;
 
 use std::sync::Arc;
 
@@ -23,6 +24,7 @@ pub(crate) use self::handover::Obstacles;
 use self::health::Health;
 pub(crate) use self::health::Progress;
 pub use self::health::{Advantage, Condition, Sickness};
+use self::succession::Succession;
 use crate::backlogs::Backlogs;
 use crate::config::Config;
 use crate::error::Fatal;
@@ -38,6 +40,7 @@ pub(crate) struct Leadership {
     pub evidence: Evidence,
     handover: Handover,
     pub health: Health,
+    pub succession: Succession,
     /// A leader whose process has exited, until it has a successor or is heard of again, and the split votes since.
     gone_leader: Option<(u64, u32)>,
     /// The leader and the term, as last reported by [`Output::Leader`].
@@ -47,10 +50,13 @@ pub(crate) struct Leadership {
 
 impl Leadership {
     pub fn new<D: Disk>(config: Arc<Config>, node: &Node<D>) -> Leadership {
+        let mut succession = Succession::default();
+        succession.loaded_index = node.applied();
         Leadership {
             evidence: Evidence::new(config.clone()),
             handover: Handover::default(),
             health: Health::new(config.clone()),
+            succession,
             gone_leader: None,
             reported: (node.leader(), node.term()),
             was_leader: false,
@@ -71,7 +77,15 @@ impl Leadership {
         out: &mut Outbox<D>,
         now: Uptime,
     ) -> Option<u64> {
-        if self.was_leader && !node.is_leader() && !mutant::planted(Bug::RevokeLeasesAfterStepDown) {
+        if node.is_leader() {
+            let successor = node.transferee().filter(|_| self.gets_renewals(node, now));
+            self.succession.prepare(successor, node, state, out, now);
+        } else if self.was_leader && !mutant::planted(Bug::RevokeLeasesAfterStepDown) {
+            // A pause may have come after the last round.
+            if !self.evidence.is_current(now) {
+                self.succession.prepare(None, node, state, out, now);
+            }
+            self.succession.step_down(self.reported.1, node, state, out, now);
             state.demote();
         }
         self.was_leader = node.is_leader();
@@ -110,6 +124,15 @@ impl Leadership {
         self.evidence.detect_pause(now);
         self.evidence.publish(node, state.leases(), now);
         Ok(())
+    }
+
+    /// Whether nothing suggests that renewals fail to reach this leader, or to get its response.
+    fn gets_renewals<D: Disk>(&self, node: &Node<D>, now: Uptime) -> bool {
+        let hears_all = node
+            .voting_followers()
+            .all(|(id, _)| node.silence(id, now) < node.election_timeout / 2);
+        let is_well = self.health.is_beyond_doubt() && self.evidence.is_current(now) && !self.handover.is_due();
+        (hears_all && is_well) || mutant::planted(Bug::SendDeadlinesDespiteLostLink)
     }
 
     /// Its vote may be the one that an election needs.

@@ -34,7 +34,7 @@ pub use config::{AutoCompaction, AutoDefrag, Config, Identity, Incarnation, Star
 pub use damage::{Damage, Part};
 pub use database::Pressure;
 pub use error::{Fatal, OpenError};
-pub use extensions::{MSG_BOUND_PROPOSAL, MSG_REPORT};
+pub use extensions::{MSG_BOUND_PROPOSAL, MSG_DEADLINES, MSG_REPORT};
 pub use ids::RequestIds;
 pub use io::{DatabaseJob, DatabaseReport, Input, Output, Proposal, SpaceEvent};
 pub use leadership::{Advantage, Condition, Sickness};

@@ -93,7 +93,7 @@ impl Proposer {
                 Scope::Unattended
             }
             // The next leader decides for itself: it may have renewed a lease that expired here (etcd #15247).
-            Purpose::Duty => Scope::Term(term),
+            Purpose::Duty | Purpose::Revocations(_) => Scope::Term(term),
         };
         let deadline = now + self.config.request_timeout();
         self.proposals.push(request.encode_to_vec().into(), scope, deadline);

@@ -508,7 +508,7 @@ fn paused_leader_revokes_no_leases() {
 /// An overcommitted host stalls it now and then.
 #[test]
 fn stalling_leader_revokes_expired_leases() {
-    let mut world = World::new(3, 15, defaults);
+    let mut world = World::new(3, 15, |config| config.avoids_sick_members = false);
     let leader = world.elect();
     let lease_grant = Some(LeaseGrantRequest { id: 77, ttl: 2 });
     let grant = InternalRaftRequest {

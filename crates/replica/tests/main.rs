@@ -13,5 +13,6 @@ mod legacy;
 mod membership;
 mod power;
 mod retention;
+mod sick;
 mod space;
 mod stalls;

@@ -142,7 +142,10 @@ fn new_and_restarted_leaders_have_the_entries() {
 #[test]
 fn overwritten_entries_are_not_sent() {
     for restarts in [false, true] {
-        let mut world = World::new(5, 2, small);
+        let mut world = World::new(5, 2, |config| {
+            small(config);
+            config.log_segments_max = 8;
+        });
         let old = world.elect();
         let behind = world.ids().into_iter().find(|id| *id != old).unwrap();
 

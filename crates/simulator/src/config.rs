@@ -222,6 +222,9 @@ impl WorldConfig {
         if members > 1 && random.chance(200) {
             config.favor_combined_fault(random);
         }
+        if members > 1 && random.chance(120) {
+            config.favor_lease_handovers();
+        }
         config.restored_keys = *random.pick(&[0, 0, 0, 5]);
         // An outsider is a faulty member until it is repaired, so a minority's permanent faults would be too many.
         if config.restored_keys > 0 && members > 1 && mode == Mode::Recovery && random.chance(600) {
@@ -231,6 +234,13 @@ impl WorldConfig {
             });
         }
         config
+    }
+
+    /// Only a leader that hears all members passes on its deadlines, so other faults are rare.
+    fn favor_lease_handovers(&mut self) {
+        self.faults.extend(vec![Fault::LeaseHandover; 8 * self.faults.len()]);
+        (self.leases, self.drop, self.leader_isolation) = (true, 0, 0);
+        (self.duration, self.fault_pause) = (8 * SECOND, SECOND / 2);
     }
 
     /// Makes one of the faults with several steps frequent, and sets the limits with which it reaches its last step.

@@ -54,6 +54,8 @@ pub enum Fault {
     SlowCatchUp,
     /// The leader is isolated, and appends many entries that never commit.
     StrandedWrites,
+    /// The leadership moves while leases are renewed for the last time, or granted again under their IDs.
+    LeaseHandover,
 }
 
 impl Fault {
@@ -96,6 +98,7 @@ impl Fault {
         Fault::TornCatchUp,
         Fault::SlowCatchUp,
         Fault::StrandedWrites,
+        Fault::LeaseHandover,
     ];
 }
 

@@ -49,6 +49,8 @@ pub struct Oracle {
     pub withdrawn: WithdrawnWrites,
     /// Leases that a client has revoked.
     pub revoked_leases: BTreeSet<i64>,
+    /// When each grant or revocation of a lease without a keeper was proposed, by its request ID.
+    pub unkept_requests: BTreeMap<u64, Time>,
     /// Error of the members' clocks, in thousandths.
     drift: u64,
 }
@@ -68,6 +70,7 @@ impl Oracle {
             lease_changed_at: BTreeMap::new(),
             withdrawn: WithdrawnWrites::default(),
             revoked_leases: BTreeSet::new(),
+            unkept_requests: BTreeMap::new(),
             drift,
         }
     }
@@ -149,9 +152,13 @@ impl Oracle {
     }
 
     fn apply(&mut self, request: &InternalRaftRequest, term: u64, index: u64, now: Time) -> Result<(), String> {
+        let id = request.header.as_ref().map_or(request.id, |header| header.id);
+        let unkept_at = self.unkept_requests.get(&id).copied();
+
         // A revocation that no client requested is an expiry, which must not come early.
         if let Some(revoke) = &request.lease_revoke
             && !self.revoked_leases.contains(&revoke.id)
+            && unkept_at.is_none()
             && self.model.leases.contains_key(&revoke.id)
         {
             let end = self.lease_end(revoke.id, term);
@@ -165,7 +172,6 @@ impl Oracle {
         }
 
         let expected = self.model.apply(request);
-        let id = request.header.as_ref().map_or(request.id, |header| header.id);
         if let Some(leader) = self.leaders.get(&term) {
             self.withdrawn.check_applied(id, leader.member, term, index)?;
         }
@@ -173,6 +179,10 @@ impl Oracle {
         let lease = request.lease_grant.map(|grant| grant.id);
         if let (Some(lease), Some(Ok(_))) = (lease.or(request.lease_revoke.map(|revoke| revoke.id)), &expected) {
             self.lease_changed_at.insert(lease, now);
+        }
+
+        if let (Some(grant), Some(proposed_at), Some(Ok(_))) = (request.lease_grant, unkept_at, &expected) {
+            self.lease_granted(grant.id, grant.ttl, proposed_at);
         }
 
         let applied = AppliedRequest {

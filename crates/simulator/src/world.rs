@@ -374,6 +374,7 @@ impl World {
             Event::ReplyArrives(client, turn, reply) => self.reply_arrives(client, turn, *reply),
             Event::RequestTimeout(client, turn) => self.request_timed_out(client, turn),
             Event::Withdraw(pid, id, withdrawal) => self.withdraw(pid, id, withdrawal),
+            Event::Lease(id, step) => self.take_lease_step(id, step),
             Event::KeepLease(lease) => self.keep_lease(lease),
             Event::Renew(pid, renewal) => self.renew(pid, *renewal),
             Event::WatchClient(watcher) => self.run_watch_client(watcher),
@@ -444,7 +445,7 @@ impl World {
         PathBuf::from(format!("/data/member/snap/tmp{n}"))
     }
 
-    fn feed_soon(&mut self, delay: Time, pid: ProcessId, input: Input<disk::MemoryDisk>) {
+    pub(crate) fn feed_soon(&mut self, delay: Time, pid: ProcessId, input: Input<disk::MemoryDisk>) {
         self.schedule(delay, Event::Input(pid, Box::new(input)));
     }
 }

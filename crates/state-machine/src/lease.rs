@@ -5,12 +5,14 @@
 //!   (the leader) tracks when leases expire; on the other members they never do.
 //! - A new leader becomes the primary once it has applied the entries of its predecessors. It renews leases before
 //!   that, because they do not expire meanwhile, and all start again then.
+//! - Only evidence that no leader has renewed a lease shortens it again: the predecessor's [`Deadlines`], or a checkpoint.
 //! - The current time is always an argument.
 //! - As in etcd (etcd server/lease/lessor.go), TTLs below the minimum of this member are raised to it, both when a
 //!   lease is granted and when it is loaded. Ids may be negative, but not 0.
 //! - An expired lease exists until its revocation is applied, but it cannot be renewed.
 //! - The user who granted a lease is its owner. etcd's format does not store that, so loaded leases have none.
 
+mod deadlines;
 mod lessor;
 mod overdue;
 mod renewal;
@@ -22,6 +24,7 @@ use bytes::Bytes;
 use prost::Message;
 use proto::leasepb;
 
+pub use deadlines::Deadlines;
 pub use lessor::{Lessor, Totals};
 pub use renewal::{Leadership, LeaseEffect, LeaseEntry, Renewal};
 pub use shared::Leases;
@@ -32,9 +35,6 @@ pub type Uptime = Duration;
 /// Maximum TTL in seconds.
 pub const TTL_SECONDS_MAX: i64 = 9_000_000_000;
 
-/// Maximum number of leases that the primary revokes per second, as in etcd.
-const REVOKE_RATE: usize = 1000;
-
 /// Maximum number of leases in a checkpoint entry.
 const CHECKPOINT_BATCH: usize = 1000;
 
@@ -43,7 +43,7 @@ pub struct LeaseConfig {
     /// Minimum TTL in seconds; etcd uses `ceil(1.5 × election timeout)`. Shorter TTLs are raised to it.
     pub ttl_seconds_min: i64,
     /// Whether the primary proposes checkpoints (etcd's feature gate LeaseCheckpoint, off by default). Checkpoints of
-    /// other members are applied in any case.
+    /// other members are stored in any case, but only with the gate does a new primary start from them.
     pub checkpoint: bool,
     /// Interval between the checkpoints of a lease. Leases with a shorter TTL are not checkpointed.
     pub checkpoint_interval: Duration,

@@ -8,6 +8,7 @@
 //! - After a pause of the process, only a new confirmation counts: the responses that it reads then may be old.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use disk::Disk;
 use mutant::Bug;
@@ -52,14 +53,18 @@ impl Evidence {
         self.confirmations.add(time.as_nanos() as u64 + 1);
     }
 
-    /// Whether a quorum has confirmed the leadership since the last pause.
-    pub fn is_current(&self) -> bool {
-        self.confirmed_at >= self.paused_at
+    /// Whether a quorum has confirmed the leadership since the last pause, including one that no tick has noticed yet.
+    pub fn is_current(&self, now: Uptime) -> bool {
+        self.confirmed_at >= self.paused_at && !self.is_pause(now.saturating_sub(self.last_tick.unwrap_or(now)))
+    }
+
+    fn is_pause(&self, time: Duration) -> bool {
+        time > PAUSE_TICKS * self.config.tick && !mutant::planted(Bug::RevokeLeasesAfterPause)
     }
 
     pub(super) fn detect_pause(&mut self, now: Uptime) {
         let pause = now.saturating_sub(self.last_tick.replace(now).unwrap_or(now));
-        let is_pause = pause > PAUSE_TICKS * self.config.tick && !mutant::planted(Bug::RevokeLeasesAfterPause);
+        let is_pause = self.is_pause(pause);
         let is_long = is_pause && pause >= self.config.election_timeout();
         if is_pause {
             self.paused_at = Some(now);
@@ -117,7 +122,7 @@ impl Evidence {
     /// Until when this leader may renew leases without confirming its leadership. A successor extends all leases by an
     /// election timeout, which covers these renewals. Half of that time is a margin for delayed responses.
     fn trusts_heartbeats_until<D: Disk>(&self, node: &Node<D>, now: Uptime) -> Option<Uptime> {
-        let may_trust = self.config.fast_renewals && self.is_current() && !node.is_transferring();
+        let may_trust = self.config.fast_renewals && self.is_current(now) && !node.is_transferring();
         if !may_trust || mutant::planted(Bug::RenewOnlyAfterAllEntries) {
             return None;
         }

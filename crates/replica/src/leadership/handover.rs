@@ -146,6 +146,11 @@ impl Handover {
         Ok(())
     }
 
+    /// Whether this leader is yielding because something hangs.
+    pub fn is_due(&self) -> bool {
+        self.yielding > 0 || self.database_transfers > 0
+    }
+
     fn transfer_in_turn<D: Disk>(&mut self, timeout: u64, node: &mut Node<D>, now: Uptime) -> Result<(), Fatal> {
         let current = successors(node, now).filter(|(_, matched)| *matched >= node.committed());
         let successors: Vec<u64> = current.map(|(id, _)| id).collect();

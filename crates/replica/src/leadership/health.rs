@@ -1,4 +1,4 @@
-//! Notices a member that works but is sick, and moves the leadership to the best member (docs/decisions/0040).
+//! Notices a member that works but is sick, and moves the leadership to the best member (docs/decisions/0037).
 //!
 //! Members measure their [`figures`] and exchange them with their [`peers`]. One [`table`] decides, and [`pauses`] keeps
 //! handovers rare. Nothing here is needed for safety: a wrong decision costs a transfer, or a client's reconnection.
@@ -172,12 +172,13 @@ impl Health {
         self.condition.sickness.take_if(|_| self.doubt == 0);
         let far = (CONFIRMATIONS * period).as_micros() as u64;
         self.condition.is_far_behind = self.condition.sickness.is_some() && self.row.lag >= Some(far);
-        // A peer that is not heard any more counts with its last report.
+        // Without a leader, this member can serve nobody, so a peer that is not heard any more counts with its last report.
         let is_useful = self.condition.sickness.is_some() && self.config.avoids_sick_members;
-        let well = self
-            .peers
-            .iter()
-            .filter(|(id, _)| is_useful && !diagnosis.sick.contains_key(id));
+        let is_well = |id: &u64| {
+            let is_known = table.rows.contains_key(id) || node.leader() == raft::NONE;
+            is_known && table.voters.contains(id) && !diagnosis.sick.contains_key(id)
+        };
+        let well = self.peers.iter().filter(|(id, _)| is_useful && is_well(id));
         self.condition.clients_elsewhere = peers::clients_of(well.map(|(_, peer)| peer));
 
         let is_receiving = |to: u64| {

@@ -97,7 +97,7 @@ impl<D: Disk> Replica<D> {
         self.durability.tick(hold, out);
 
         self.database.tick(node, state, out, now);
-        let is_confirmed = self.leadership.evidence.is_current();
+        let is_confirmed = self.leadership.evidence.is_current(now);
         self.duties.tick(node.is_leader(), is_confirmed, state, out, now);
         self.publish(now);
         Ok(())
@@ -106,6 +106,7 @@ impl<D: Disk> Replica<D> {
     fn receive(&mut self, message: Message, now: Uptime) -> Result<(), Fatal> {
         self.leadership.heard_of(message.from);
         self.leadership.health.receive(&message, &self.node, &mut self.out, now);
+        self.leadership.succession.receive(&message);
         let (kind, is_bound) = (message.r#type(), message.r#type == MSG_BOUND_PROPOSAL);
         // Peers send snapshots with their database. Storage messages are local, and so are types that raft does not know.
         if !is_bound && (kind == MessageType::MsgSnap || raft::is_local(kind) || raft::is_local_target(message.from)) {
@@ -146,6 +147,7 @@ impl<D: Disk> Replica<D> {
             return self.follow_commit();
         };
         self.followers.memory_index = snapshot_index;
+        self.leadership.succession.loaded_index = snapshot_index;
         self.origins.inherit();
         // The snapshot may contain the last attempt, whose result then never arrives.
         self.duties.publish_proposed = None;

@@ -81,6 +81,7 @@ impl<D: Disk> Replica<D> {
             || (self.is_leader() && self.leadership.evidence.confirmations.has_request())
             || self.proposer.has_work(&self.node, self.gate())
             || self.leadership.has_changed(&self.node)
+            || self.leadership.succession.has_work(&self.node)
     }
 
     fn gate(&self) -> Gate {
@@ -201,6 +202,7 @@ impl<D: Disk> Replica<D> {
         self.queue_own_requests(now);
 
         let Self { node, state, out, .. } = self;
+        self.leadership.succession.inherit(node, state, now);
         let reads = self.applier.reads.ready(state.applied().index);
         out.outputs.extend(reads.map(Output::ReadsReady));
         if !self.proposer.results.is_empty() {
@@ -244,7 +246,8 @@ impl<D: Disk> Replica<D> {
             self.applier.reads.retry();
             self.publish(now);
             if self.is_leader() && outcome.term == self.term() {
-                self.state.promote(self.config.election_timeout(), now);
+                let (term, extend) = (outcome.term, self.config.election_timeout());
+                self.leadership.succession.promote(term, &mut self.state, extend, now);
             }
         }
 
@@ -262,6 +265,10 @@ impl<D: Disk> Replica<D> {
         let Some(result) = outcome.result else { return };
         match self.proposer.applied(outcome.id, result) {
             None | Some((Purpose::Duty, _)) => {}
+            Some((Purpose::Revocations(batch), _)) if node.is_leader() && self.leadership.evidence.is_current(now) => {
+                self.duties.revocations_applied(batch, state, out, now);
+            }
+            Some((Purpose::Revocations(_), _)) => {}
             Some((Purpose::Publish, is_accepted)) => self.duties.publication_applied(is_accepted, out),
             Some((for_room, is_accepted)) => self.database.quota.proposal_applied(for_room, is_accepted, out),
         }

@@ -69,6 +69,9 @@ pub struct World {
     pub hung_transfers: Vec<(u64, Message, Vec<Bytes>)>,
     /// Selects messages that are lost.
     pub drops: fn(&Message) -> bool,
+    pub dropped: Vec<Message>,
+    /// Pairs of members without a link, the lower ID first.
+    pub cut_links: BTreeSet<(u64, u64)>,
     /// Changes messages in transit.
     pub rewrites: fn(&mut Message),
 }
@@ -126,6 +129,8 @@ impl World {
             transfers: Transfers::Succeed,
             hung_transfers: Vec::new(),
             drops: |_| false,
+            dropped: Vec::new(),
+            cut_links: BTreeSet::new(),
             rewrites: |_| {},
         };
         let (_, all) = replica::new_cluster(&members, "world");
@@ -385,7 +390,9 @@ impl World {
             while let Some(mut message) = self.queue.pop_front() {
                 (self.rewrites)(&mut message);
                 idle = false;
-                if (self.drops)(&message) {
+                let link = (message.from.min(message.to), message.from.max(message.to));
+                if (self.drops)(&message) || self.cut_links.contains(&link) {
+                    self.dropped.push(message);
                     continue;
                 }
                 if self.reaches(message.from, message.to) {

@@ -89,7 +89,7 @@ impl RunLoop {
 
     fn detour(&mut self, now: Instant) -> Option<Detour> {
         let (condition, leadership) = (self.replica.condition(), *self.shared.leadership.borrow());
-        let patience = NO_LEADER_TIMEOUTS * self.shared.limits.election_timeout;
+        let patience = NO_LEADER_TIMEOUTS * self.replica.config().report_period;
         let has_lost_leader = leadership.leader == 0 && now >= leadership.since + patience;
         let is_silent = has_lost_leader || condition.is_far_behind;
 

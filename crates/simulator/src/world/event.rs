@@ -10,7 +10,7 @@ use super::faults::Recovery;
 use super::snapshots::SnapshotTransfer;
 use crate::client::{Reply, Request};
 use crate::impatience::Withdrawal;
-use crate::keeper::{KeptLease, PendingRenewal};
+use crate::keeper::{KeptLease, LeaseStep, PendingRenewal};
 
 /// Clients are named by their number, and their requests by the client's turn.
 pub enum Event {
@@ -42,6 +42,7 @@ pub enum Event {
     /// A member learns that the client of the proposal with this id has given up.
     Withdraw(ProcessId, u64, Withdrawal),
     /// A client sends the next renewal of a lease.
+    Lease(i64, LeaseStep),
     KeepLease(KeptLease),
     /// A member tries to renew a lease.
     Renew(ProcessId, Box<PendingRenewal>),
@@ -87,6 +88,7 @@ impl Event {
             | Event::RequestTimeout(..)
             | Event::KeepLease(_)
             | Event::WatchClient(_)
+            | Event::Lease(..)
             | Event::Maintenance => None,
         }
     }

@@ -220,6 +220,7 @@ impl World {
                 let to = *random.pick(&ids);
                 self.feed(self.process_id(leader), Input::TransferLeader(to));
             }
+            Fault::LeaseHandover => return self.hand_over_leases(&ids, random),
             Fault::Defragmentation => self.feed(self.process_id(target), Input::Defragment),
             Fault::Backup => self.feed(self.process_id(target), Input::TakeSnapshot),
             Fault::FalseExitReport => {

@@ -1,15 +1,16 @@
 //! The liveness mode: after the random phase only a majority is healed, and the faults of the other members never end.
 //!
 //! The majority must commit writes, catch up, expire abandoned leases, add a member and remove the faulty ones, each
-//! within a bounded time. These cases are excluded, because etcd's Raft does not handle them either:
+//! within a bounded time, and the leadership must settle. These cases are excluded, because etcd's Raft does not handle them either:
 //! - Clusters without pre-vote, in which a member with a one-way link can depose every leader.
 //! - A member that has no link to a working leader. The others must still commit, and such a learner is replaced.
 //! - A majority that cannot elect a leader because one of its members has missed a membership change.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use replica::state_machine::membership::Member as ClusterMember;
 
+use super::member::Pauses;
 use super::{Recovered, SECOND, Time, World};
 
 /// The end of a permanent fault.
@@ -25,6 +26,9 @@ enum PermanentFault {
     FullDisk,
     Frozen,
     OneWayLinks,
+    SlowDisk,
+    SlowLinks,
+    Starved,
 }
 
 /// Stays empty outside the liveness mode.
@@ -37,6 +41,8 @@ pub(crate) struct Liveness {
     /// Members that the administrator adds to the configured number.
     pub extra_members: usize,
     pub load_until: Time,
+    /// When leaders have handed over because of the figures since the faults stopped changing, by their terms.
+    handovers: BTreeMap<u64, Time>,
 }
 
 impl World {
@@ -63,6 +69,26 @@ impl World {
             self.liveness.retired.extend(members.first());
         }
         self.run_phase("removing members")
+    }
+
+    /// Checks after each tick that the leadership settles, whatever faults remain. A second handover can follow the first
+    /// at once, if the news of that one was lost.
+    pub(super) fn check_handovers(&mut self, id: u64) {
+        let (now, faults_over) = (self.now, self.faults_over);
+        let Some(replica) = self.process(id).map(|process| &process.replica) else {
+            return;
+        };
+        let (handover, pause) = (
+            replica.condition().handover,
+            25 * replica.config().report_period.as_micros() as Time,
+        );
+        if let Some((term, ..)) = handover.filter(|(term, ..)| faults_over && *term == replica.term()) {
+            self.liveness.handovers.entry(term).or_insert(now);
+            let recent = self.liveness.handovers.values().filter(|at| now < *at + pause);
+            if recent.count() > 2 {
+                self.fail("the leadership does not settle: three leaders have handed over in a row".into());
+            }
+        }
     }
 
     fn run_phase(&mut self, phase: &str) -> Result<Recovered, String> {
@@ -95,7 +121,9 @@ impl World {
 
     /// Extends a member's current faults forever, and adds one or two more.
     fn make_faults_permanent(&mut self, id: u64) {
-        use PermanentFault::{Frozen, FullDisk, HungDatabase, HungDisk, HungLog, OneWayLinks};
+        use PermanentFault::{
+            Frozen, FullDisk, HungDatabase, HungDisk, HungLog, OneWayLinks, SlowDisk, SlowLinks, Starved,
+        };
         let Some(member) = self.members.get(&id) else { return };
         let current = [
             (HungLog, member.log_hangs_until),
@@ -108,9 +136,17 @@ impl World {
             }
         }
         for _ in 0..self.random.within(1, 2) {
-            let fault = *self
-                .random
-                .pick(&[HungDisk, HungLog, HungDatabase, FullDisk, Frozen, OneWayLinks]);
+            let fault = *self.random.pick(&[
+                HungDisk,
+                HungLog,
+                HungDatabase,
+                FullDisk,
+                Frozen,
+                OneWayLinks,
+                SlowDisk,
+                SlowLinks,
+                Starved,
+            ]);
             self.inject_permanently(fault, id);
         }
     }
@@ -119,6 +155,7 @@ impl World {
         let (name, ids) = (self.name(id), self.members.keys().copied().collect::<Vec<_>>());
         self.stats.count_fault(&format!("permanent {fault:?}"));
         self.trace.log(self.now, || format!("-- permanent {fault:?} ({name})"));
+        let election = self.config.election_timeout();
         let Some(member) = self.members.get_mut(&id) else {
             return;
         };
@@ -129,6 +166,18 @@ impl World {
             PermanentFault::FullDisk => {
                 member.disk.set_capacity(Some(member.disk.used()));
                 member.disk_limited = true;
+            }
+            PermanentFault::SlowDisk => member.disk_delay = election / 3,
+            PermanentFault::SlowLinks => {
+                for other in ids {
+                    self.slow_down_link(id, other, election / 5);
+                    self.slow_down_link(other, id, election / 5);
+                }
+            }
+            PermanentFault::Starved => {
+                let (length, period, next) = (election / 3, election / 2, self.now);
+                member.pauses = Some(Pauses { length, period, next });
+                self.pause_again(id);
             }
             PermanentFault::Frozen => member.paused_until = NEVER,
             PermanentFault::OneWayLinks => {

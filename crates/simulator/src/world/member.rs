@@ -231,7 +231,8 @@ impl World {
         config.state.step_work = [1, 3, config.state.step_work][seed as usize % 3];
         config.state.quota = world.quota.map_or(Quota::Unlimited, Quota::Bytes);
         config.state.lease.ttl_seconds_min = TTL_MIN;
-        config.state.lease.checkpoint = world.checkpoint;
+        // Some members lack the gate, as during its rollout.
+        config.state.lease.checkpoint = world.checkpoint && !seed.is_multiple_of(4);
         config.state.lease.checkpoint_interval = uptime(700 * MS);
         config.state.lease.retry_interval = uptime(1500 * MS);
 

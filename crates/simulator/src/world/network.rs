@@ -1,7 +1,7 @@
 //! The network between members: messages are delayed, lost, duplicated and, depending on the configuration, reordered.
 
 use proto::raftpb::{Message, MessageType};
-use replica::{Input, MSG_BOUND_PROPOSAL};
+use replica::{Input, MSG_BOUND_PROPOSAL, MSG_DEADLINES};
 
 use super::faults::Recovery;
 use super::{Event, MS, ProcessId, Time, World};
@@ -45,8 +45,12 @@ impl World {
             message.vote = 0;
         }
 
-        let may_be_late = is_proposal && !self.faults_over && self.config.late_proposals > 0;
-        if may_be_late && self.random.chance(self.config.late_proposals) {
+        let late_chance = match message.r#type {
+            MSG_DEADLINES => 400,
+            _ if is_proposal => self.config.late_proposals,
+            _ => 0,
+        };
+        if late_chance > 0 && !self.faults_over && self.random.chance(late_chance) {
             let delay = self.random.within(0, 4 * self.config.election_timeout());
             return self.schedule(delay, Event::Message(Box::new(message)));
         }

@@ -21,6 +21,7 @@ impl World {
         self.feed(pid, Input::Tick);
         self.check_disk_progress(pid.member);
         self.check_memory(pid.member);
+        self.check_handovers(pid.member);
         if let Some(process) = self.process(pid.member)
             && process.replica.is_leader()
             && !process.replica.node().conf_state().voters.contains(&pid.member)

@@ -14,10 +14,10 @@ use crate::error::Error;
 
 use super::overdue::{Class, Overdue};
 use super::renewal::{Leadership, LeaseEntry, Renewal, UnappliedEntries};
-use super::{CHECKPOINT_BATCH, LeaseConfig, LeaseInfo, REVOKE_RATE, TTL_SECONDS_MAX, Uptime};
+use super::{CHECKPOINT_BATCH, Deadlines, LeaseConfig, LeaseEffect, LeaseInfo, TTL_SECONDS_MAX, Uptime};
 
 /// The most leases that one call of [`Lessor::expired`] finds to be overdue, which bounds its duration.
-const EXPIRIES_MAX: usize = 50_000;
+const EXPIRIES_MAX: usize = 5_000;
 
 /// The number of leases granted and revoked since the start. Expired leases are revoked, too.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -39,6 +39,12 @@ struct Lease {
     /// `None` while it is in [`Lessor::overdue`].
     due: Option<Uptime>,
     keys: BTreeSet<Bytes>,
+    /// The last entry that has tried to grant it, or 0 if it was loaded.
+    granted_at: u64,
+    /// This leader has been asked to renew it.
+    is_renewed: bool,
+    /// This leader has computed a checkpoint for it, which may still be appended.
+    awaits_checkpoint: bool,
 }
 
 impl Lease {
@@ -50,15 +56,16 @@ impl Lease {
             expiry: None,
             due: None,
             keys: BTreeSet::new(),
+            granted_at: 0,
+            is_renewed: false,
+            awaits_checkpoint: false,
         }
     }
 
-    fn lifetime(&self) -> Duration {
-        if self.remaining_ttl > 0 {
-            seconds(self.remaining_ttl)
-        } else {
-            seconds(self.ttl)
-        }
+    /// Without the gate, a leader that runs etcd renews a lease and leaves its checkpoint, which therefore proves nothing.
+    fn lifetime(&self, config: &LeaseConfig) -> Duration {
+        let has_checkpoint = config.checkpoint && self.remaining_ttl > 0;
+        seconds(if has_checkpoint { self.remaining_ttl } else { self.ttl })
     }
 }
 
@@ -134,7 +141,7 @@ impl Lessor {
         self.leases.insert(id, Lease::new(owner, ttl, 0));
         self.totals.granted += 1;
         if self.primary {
-            self.refresh(id, Duration::ZERO, now);
+            self.set_expiry(id, now.saturating_add(seconds(ttl)));
             self.schedule_checkpoint(id, now);
         }
         Ok(leasepb::Lease {
@@ -248,7 +255,7 @@ impl Lessor {
 
         let is_confirmed = leadership.confirmed_at >= Some(arrived);
         let unapplied = self.unapplied.first_for(id, self.leases.contains_key(&id));
-        let Some(lease) = self.leases.get(&id) else {
+        let Some(lease) = self.leases.get_mut(&id) else {
             return match unapplied {
                 Some(index) => Renewal::ApplyFirst(index),
                 // A client gives up a lease that is not found, so recent heartbeats are not enough.
@@ -257,21 +264,27 @@ impl Lessor {
             };
         };
 
+        lease.is_renewed = true;
+        let is_stored =
+            lease.remaining_ttl > 0 && (self.config.checkpoint || !mutant::planted(Bug::KeepCheckpointWithoutGate));
+        let is_on_its_way = lease.awaits_checkpoint && !mutant::planted(Bug::RenewDespitePendingCheckpoint);
+
         // A follower may have applied an entry for this lease already, and confirmed it to a client. A renewal waits
         // for such entries, and until no other member can have led when it arrived.
         let renewal = if let Some(index) = unapplied {
             Renewal::ApplyFirst(index)
         } else if !is_confirmed && now >= leadership.trusted_until {
             Renewal::ConfirmLeadershipFirst
-        } else if self.config.checkpoint && lease.remaining_ttl > 0 {
-            // Otherwise the next leader would restart the lease with the checkpoint's shorter TTL.
+        } else if is_stored || is_on_its_way {
+            // Otherwise the next leader would restart the lease with the checkpoint's shorter TTL, whatever this one's
+            // gate says. Proposals keep their order, so clearing follows a checkpoint that is on its way.
             Renewal::ClearCheckpointFirst
         } else {
             Renewal::Renewed { ttl: lease.ttl }
         };
 
         // Until this leader is promoted to primary, its leases have no expiry to extend.
-        let Some(expiry) = lease.expiry else {
+        let (Some(expiry), ttl) = (lease.expiry, lease.ttl) else {
             return renewal;
         };
         // An expired lease is not revived, because its revocation may already be on its way.
@@ -280,7 +293,7 @@ impl Lessor {
         }
         // A renewal that has to wait extends the lease too, which could otherwise expire meanwhile.
         if matches!(renewal, Renewal::Renewed { .. }) || !mutant::planted(Bug::ExpireLeasesWhileRenewalsWait) {
-            self.set_expiry(id, now.saturating_add(seconds(lease.ttl)));
+            self.set_expiry(id, now.saturating_add(seconds(ttl)));
         }
         renewal
     }
@@ -293,73 +306,88 @@ impl Lessor {
     /// Makes the renewals of a lease wait for an entry, until [`Lessor::remove_unapplied`].
     pub fn add_unapplied(&mut self, entry: LeaseEntry) {
         self.unapplied.insert(entry);
+        // All waiting proposals are appended together, so a checkpoint is in the log by now, or never will be.
+        if let Some(lease) = self
+            .leases
+            .get_mut(&entry.lease)
+            .filter(|_| entry.effect == LeaseEffect::Change)
+        {
+            lease.awaits_checkpoint = false;
+        }
     }
 
     /// The entry was applied or replaced.
     pub fn remove_unapplied(&mut self, entry: &LeaseEntry) {
         self.unapplied.remove(entry);
+        if let Some(lease) = self
+            .leases
+            .get_mut(&entry.lease)
+            .filter(|_| entry.effect == LeaseEffect::Grant)
+        {
+            lease.granted_at = lease.granted_at.max(entry.index);
+        }
     }
 
     /// Makes this member the primary. Every lease starts again with its (checkpointed) TTL plus `extend`, because the
-    /// previous primary may have renewed it recently. If too many leases of one owner would expire in the same second,
-    /// their expiry is spread.
+    /// previous primary may have renewed it recently.
     pub fn promote(&mut self, extend: Duration, now: Uptime) {
         self.primary = true;
-        let ids: Vec<i64> = self.leases.keys().copied().collect();
-        for id in ids {
-            if mutant::planted(Bug::ShortenLeasesOfNewLeader) {
-                let lease = self.leases.get_mut(&id);
-                lease.into_iter().for_each(|lease| lease.remaining_ttl = 1);
+        let config = self.config;
+        for (id, lease) in &mut self.leases {
+            let is_shortened = mutant::planted(Bug::ShortenLeasesOfNewLeader);
+            let lifetime = if is_shortened {
+                seconds(1)
+            } else {
+                lease.lifetime(&config)
+            };
+            lease.expiry = Some(now.saturating_add(extend).saturating_add(lifetime));
+            if config.checkpoint && lifetime > config.checkpoint_interval {
+                self.checkpoints.insert((now + config.checkpoint_interval, *id));
             }
-            self.refresh(id, extend, now);
-            self.schedule_checkpoint(id, now);
         }
-        let mut by_owner: BTreeMap<Arc<str>, Vec<i64>> = BTreeMap::new();
-        for id in self.ids_by_expiry() {
-            by_owner.entry(self.leases[&id].owner.clone()).or_default().push(id);
-        }
-        for order in by_owner.into_values().filter(|ids| ids.len() >= REVOKE_RATE) {
-            self.spread(order, extend, now);
-        }
+        self.schedule_expiries();
     }
 
-    /// Extends leases, which are given in order of expiry, so that they can be revoked in time.
-    fn spread(&mut self, order: Vec<i64>, extend: Duration, now: Uptime) {
-        // Use only part of the rate, so that other leases can expire as well.
-        let per_second = (3 * REVOKE_RATE) / 4;
-        let second = Duration::from_secs(1);
-        let left = |lessor: &Lessor, id: i64| {
-            let expiry = lessor.leases[&id].expiry.unwrap_or(Duration::MAX);
-            expiry.saturating_sub(now)
-        };
-
-        // Leases are counted in windows that start with a length of one second. Those beyond the rate are delayed.
-        let mut window_start = left(self, order[0]);
-        let mut window_end = window_start + second;
-        let mut leases_in_window = 0usize;
-        for id in order {
-            let remaining = left(self, id);
-            if remaining > window_end {
-                window_start = remaining;
-                window_end = window_start + second;
-                leases_in_window = 1;
+    /// Shortens the leases to what the previous primary has left of them, counted from now. So the time in which nobody
+    /// could renew them is added. `time_min` lets a renewal arrive that has been waiting for this leader.
+    ///
+    /// The caller must know that no other member has led in between, and that every applied grant was reported by
+    /// [`Lessor::remove_unapplied`] or precedes `deadlines.applied`.
+    pub fn inherit(&mut self, deadlines: &Deadlines, time_min: Duration, now: Uptime) {
+        let mut deadlines_left = deadlines.iter().peekable();
+        for (id, lease) in &mut self.leases {
+            while deadlines_left.next_if(|(other, _)| other < id).is_some() {}
+            let Some((_, remaining)) = deadlines_left.next_if(|(other, _)| other == id) else {
                 continue;
+            };
+            // Clients choose IDs, so a later grant is another lease.
+            let is_other = lease.granted_at > deadlines.applied && !mutant::planted(Bug::UseDeadlinesOfReusedIds);
+            let is_renewed = lease.is_renewed && !mutant::planted(Bug::UseDeadlinesDespiteRenewal);
+            if !is_other && !is_renewed {
+                let deadline = now.saturating_add(remaining.max(time_min));
+                lease.expiry = lease.expiry.map(|expiry| expiry.min(deadline));
             }
-
-            leases_in_window += 1;
-            if leases_in_window <= per_second {
-                continue;
-            }
-
-            // The window's n-th lease should expire n / `per_second` seconds after the window's start, so it is delayed
-            // by the time that it lacks. This formula and the window's new end are those of etcd's `Promote`.
-            let delay = second
-                .mul_f64(leases_in_window as f64 / per_second as f64)
-                .saturating_sub(remaining.saturating_sub(window_start));
-            window_end = window_start + delay;
-            self.refresh(id, extend + delay, now);
-            self.schedule_checkpoint(id, now);
         }
+        self.schedule_expiries();
+    }
+
+    /// Sorts all leases at once, which is several times faster than inserting each.
+    fn schedule_expiries(&mut self) {
+        let due = self.leases.iter_mut().filter_map(|(id, lease)| {
+            lease.due = lease.expiry;
+            Some((lease.expiry?, *id))
+        });
+        self.expiring = due.collect();
+        self.overdue = Overdue::default();
+    }
+
+    /// The remaining times, without a term or an index. There are none unless this member is the primary.
+    pub fn deadlines(&self, now: Uptime) -> Deadlines {
+        let mut deadlines = Deadlines::default();
+        for (id, expiry) in self.leases.iter().filter_map(|(id, lease)| Some((*id, lease.expiry?))) {
+            deadlines.push(id, expiry.saturating_sub(now));
+        }
+        deadlines
     }
 
     /// Makes another member the primary; leases no longer expire here.
@@ -370,8 +398,8 @@ impl Lessor {
         self.overdue = Overdue::default();
         self.checkpoints.clear();
         for lease in self.leases.values_mut() {
-            lease.expiry = None;
-            lease.due = None;
+            (lease.expiry, lease.due) = (None, None);
+            (lease.is_renewed, lease.awaits_checkpoint) = (false, false);
         }
     }
 
@@ -399,10 +427,16 @@ impl Lessor {
             let Some(lease) = self.leases.get_mut(&id).filter(|lease| lease.due.is_none()) else {
                 continue;
             };
-            let again = now + self.config.retry_interval;
+            // The log may have its revocation and a new grant of its ID already, and ours would then end that lease.
+            let is_changing = self.unapplied.first_for(id, true).is_some();
+            let again = if is_changing {
+                now
+            } else {
+                now + self.config.retry_interval
+            };
             lease.due = Some(again);
             self.expiring.insert((again, id));
-            expired.push(id);
+            expired.extend((!is_changing).then_some(id));
         }
         expired
     }
@@ -415,7 +449,7 @@ impl Lessor {
                 break;
             };
             self.checkpoints.remove(&(due, id));
-            let Some((lease, expiry)) = self.leases.get(&id).and_then(|lease| Some((lease, lease.expiry?))) else {
+            let Some((expiry, lease)) = self.leases.get_mut(&id).and_then(|lease| Some((lease.expiry?, lease))) else {
                 continue;
             };
             if expiry <= now {
@@ -425,16 +459,11 @@ impl Lessor {
             let whole = left.as_secs() + u64::from(left.subsec_nanos() > 0);
             let remaining_ttl = i64::try_from(whole).unwrap_or(i64::MAX);
             if remaining_ttl < lease.ttl {
+                lease.awaits_checkpoint = true;
                 batch.push(LeaseCheckpoint { id, remaining_ttl });
             }
         }
         batch
-    }
-
-    fn refresh(&mut self, id: i64, extend: Duration, now: Uptime) {
-        if let Some(lease) = self.leases.get(&id) {
-            self.set_expiry(id, now.saturating_add(extend).saturating_add(lease.lifetime()));
-        }
     }
 
     fn set_expiry(&mut self, id: i64, expiry: Uptime) {
@@ -454,7 +483,7 @@ impl Lessor {
             return;
         }
         if let Some(lease) = self.leases.get(&id)
-            && lease.lifetime() > self.config.checkpoint_interval
+            && lease.lifetime(&self.config) > self.config.checkpoint_interval
         {
             self.checkpoints.insert((now + self.config.checkpoint_interval, id));
         }

@@ -1,4 +1,4 @@
-//! Expired leases that wait for their revocation, whose rate is limited.
+//! Expired leases that wait for their revocation, a batch at a time.
 //!
 //! Invariant: classes of leases take turns, so a mass expiry delays only the leases of its own class.
 

@@ -11,7 +11,7 @@ use proto::leasepb;
 
 use crate::mvcc::Change;
 
-use super::{Leadership, LeaseConfig, LeaseEntry, LeaseInfo, Lessor, Renewal, Totals, Uptime};
+use super::{Deadlines, Leadership, LeaseConfig, LeaseEntry, LeaseInfo, Lessor, Renewal, Totals, Uptime};
 
 /// A handle to the lessor. Clones share the same lessor.
 #[derive(Debug, Clone)]
@@ -34,6 +34,16 @@ impl Leases {
     /// See [`Lessor::set_leadership`].
     pub fn set_leadership(&self, leadership: Option<Leadership>) {
         self.write().set_leadership(leadership);
+    }
+
+    /// See [`Lessor::deadlines`].
+    pub fn deadlines(&self, now: Uptime) -> Deadlines {
+        self.read().deadlines(now)
+    }
+
+    /// See [`Lessor::inherit`].
+    pub fn inherit(&self, deadlines: &Deadlines, time_min: Uptime, now: Uptime) {
+        self.write().inherit(deadlines, time_min, now);
     }
 
     /// See [`Lessor::add_unapplied`].

@@ -81,21 +81,60 @@ fn expired_leases_are_returned_in_batches() {
 }
 
 #[test]
-fn promotion_spreads_expiry() {
-    let mut lessor = lessor();
-    for id in 1..=3000 {
-        lessor.grant(id, 10, "", s(0)).unwrap();
+fn successor_shortens_only_the_leases_that_nobody_has_touched() {
+    let grant = |lessor: &mut Lessor, lease, index, now| {
+        lessor.grant(lease, 100, "", now).unwrap();
+        let effect = LeaseEffect::Grant;
+        lessor.remove_unapplied(&LeaseEntry { lease, effect, index });
+    };
+    let (mut old, mut new) = (lessor(), lessor());
+    old.promote(s(0), s(0));
+    for id in -1..=5 {
+        if id != 0 {
+            grant(&mut old, id, 7, if id == 5 { s(0) } else { s(40) });
+            grant(&mut new, id, 7, s(0));
+        }
     }
-    lessor.promote(s(0), s(0));
-    // Leases must not exceed the revoke rate in any second, must not expire before their TTL, and must all expire after
-    // a few seconds.
-    let mut sum = 0;
-    for at in 10..16 {
-        let expired = lessor.expired(s(at), 100_000).len();
-        assert!(expired <= REVOKE_RATE, "{expired} leases expired in second {at}");
-        sum += expired;
-    }
-    assert_eq!(sum, 3000);
+    old.remove(4).unwrap();
+    let mut deadlines = old.deadlines(s(100));
+    deadlines.applied = 7;
+
+    // The successor has another clock. It renews 1 before its promotion and 2 after it, and 3 is granted again.
+    renew_as_leader(&mut new, 1, s(500));
+    new.remove(3).unwrap();
+    grant(&mut new, 3, 8, s(500));
+    new.promote(s(1), s(500));
+    renew_as_leader(&mut new, 2, s(501));
+    new.inherit(&deadlines, s(1), s(502));
+
+    let remaining = [-1, 1, 2, 3, 4, 5].map(|id| new.info(id).unwrap().ttl_seconds(s(502)).unwrap());
+    assert_eq!(remaining, [40, 99, 99, 99, 99, 1]);
+    assert_eq!(new.expired(s(543), 10), [5, -1]);
+}
+
+#[test]
+fn renewal_clears_a_checkpoint_that_is_stored_or_on_its_way() {
+    let mut without_gate = lessor();
+    without_gate.grant(1, 3600, "", s(0)).unwrap();
+    without_gate.checkpoint(1, 10, s(0)).unwrap();
+    without_gate.promote(s(0), s(0));
+    assert_eq!(without_gate.info(1).unwrap().ttl_seconds(s(0)), Some(3600));
+    assert_eq!(
+        renew_as_leader(&mut without_gate, 1, s(0)),
+        Renewal::ClearCheckpointFirst
+    );
+
+    let mut with_gate = Lessor::new(LeaseConfig {
+        checkpoint: true,
+        ..LeaseConfig::default()
+    });
+    with_gate.promote(s(0), s(0));
+    with_gate.grant(1, 3600, "", s(0)).unwrap();
+    assert_eq!(with_gate.due_checkpoints(s(300)).len(), 1);
+    assert_eq!(
+        renew_as_leader(&mut with_gate, 1, s(300)),
+        Renewal::ClearCheckpointFirst
+    );
 }
 
 #[test]

@@ -1,5 +1,5 @@
 //! The figures of all members, and the decision that follows from them: who is sick, and who should lead
-//! (docs/decisions/0040).
+//! (docs/decisions/0037).
 //!
 //! Invariants:
 //! - A member is sick only in comparison with a majority that is well, or if it hears nobody at all.

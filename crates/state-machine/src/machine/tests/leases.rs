@@ -63,7 +63,8 @@ fn checkpoints_are_stored_from_version_3_6() {
     fixture.ok(checkpoint(7, 99));
     fixture.ok(checkpoint(8, 99));
     assert_eq!(stored(&fixture), 99);
+    // Without the gate, a new leader does not start from it.
     fixture.machine.promote(Duration::from_secs(1), Duration::ZERO);
     let info = fixture.machine.leases().info(7).unwrap();
-    assert_eq!((info.granted_ttl, info.ttl_seconds(Duration::ZERO)), (600, Some(100)));
+    assert_eq!((info.granted_ttl, info.ttl_seconds(Duration::ZERO)), (600, Some(601)));
 }
