@@ -253,7 +253,7 @@ costs: release tools ## compare the costs of seeded workloads with release/previ
 chaos: release ## 50 kills, 10 stalls and 10 blackouts under load
 	$(E2E) chaos
 
-bad-days: release ## count what clients notice on etcd and on our server when disks, CPUs and links are slow or fail (needs root and strace)
+bad-days: release ## count what clients notice on etcd and on our server when disks, CPUs and links are slow or fail (needs root, strace and iproute2)
 	e2e/tools/build.sh $(TOOLS) etcd users
 	$(E2E) bad-days
 

@@ -10,7 +10,7 @@ pub mod isolation;
 pub mod load;
 pub mod local;
 pub mod memory_group;
-pub mod mount_namespace;
+pub mod namespace;
 pub mod process;
 pub mod relay;
 pub mod report;

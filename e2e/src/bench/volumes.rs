@@ -13,7 +13,7 @@ use self::volume::{FileSystem, Limits, Volume};
 use crate::bench::api_load::{ApiLoad, KUBERNETES, TIMEOUT, Workload};
 use crate::bench::{Options, Output};
 use crate::harness::access::Access;
-use crate::harness::mount_namespace::rerun_in_namespace;
+use crate::harness::namespace::{Private, rerun_in_namespace};
 use crate::harness::process::{Programs, rss_mib};
 use crate::harness::report::{median, quantile};
 use crate::harness::servers::{Servers, Tls};
@@ -309,7 +309,7 @@ fn sides(programs: &Programs, options: &Options) -> anyhow::Result<Vec<Side>> {
 }
 
 pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<bool> {
-    if let Some(passed) = rerun_in_namespace().await? {
+    if let Some(passed) = rerun_in_namespace(Private::Mounts).await? {
         return Ok(passed);
     }
     let sides = sides(programs, options)?;

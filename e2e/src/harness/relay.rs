@@ -1,10 +1,10 @@
 //! The network between members, or from clients to them: each member advertises a relay in front of its port.
 //!
-//! Invariant: a connection is affected if the victim is at either end. The caller is found by its socket, because not all of etcd's
-//! requests name their sender.
+//! Invariant: the caller is found by its socket, because not all of etcd's requests name their sender.
 
 use anyhow::Context;
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
+use std::collections::BTreeMap;
 use std::fs::DirEntry;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,10 +15,23 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-/// The state of the victim's links.
+/// The first timeout after which Linux sends a packet again. It doubles with each further loss.
+const RETRANSMISSION_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Whose connections to a relay are affected.
+#[derive(Debug, Clone, Copy)]
+pub enum Callers {
+    All,
+    Member(usize),
+    None,
+}
+
+/// The state of the affected connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Links {
     Delayed(Duration),
+    /// Data is late as if this percentage of the packets were lost, and sent again by TCP.
+    Lossy(u32),
     Closed,
     Stalled,
 }
@@ -30,7 +43,7 @@ impl Links {
 /// The relays end when it is dropped.
 pub struct Network {
     links: watch::Sender<Links>,
-    victim_pid: watch::Sender<Option<i32>>,
+    pids: watch::Sender<BTreeMap<usize, i32>>,
     relays: JoinSet<()>,
 }
 
@@ -38,23 +51,27 @@ impl Network {
     pub fn new() -> Network {
         Network {
             links: watch::Sender::new(Links::HEALTHY),
-            victim_pid: watch::Sender::new(None),
+            pids: watch::Sender::default(),
             relays: JoinSet::new(),
         }
     }
 
     /// Starts a relay to an address of a member, and returns the URL to advertise.
-    pub async fn add_member(&mut self, address: SocketAddr, is_victim: bool) -> anyhow::Result<String> {
+    pub async fn add_member(&mut self, address: SocketAddr, affected: Callers) -> anyhow::Result<String> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let relay = listener.local_addr()?;
-        let (links, victim_pid) = (self.links.subscribe(), self.victim_pid.subscribe());
+        let (links, pids) = (self.links.subscribe(), self.pids.subscribe());
         self.relays.spawn(async move {
             let healthy = watch::Sender::new(Links::HEALTHY);
             let mut connections = JoinSet::new();
             while let Ok((caller, from)) = listener.accept().await {
                 while connections.try_join_next().is_some() {}
-                let pid = *victim_pid.borrow();
-                let is_affected = is_victim || pid.is_some_and(|pid| has_connection(pid, from, relay).unwrap_or(false));
+                let is_caller = |pid: &i32| has_connection(*pid, from, relay).unwrap_or(false);
+                let is_affected = match affected {
+                    Callers::All => true,
+                    Callers::Member(n) => pids.borrow().get(&n).is_some_and(is_caller),
+                    Callers::None => false,
+                };
                 let links = if is_affected {
                     links.clone()
                 } else {
@@ -66,9 +83,11 @@ impl Network {
         Ok(format!("http://{relay}"))
     }
 
-    /// Call it as soon as the victim's process exists.
-    pub fn set_victim(&self, pid: Option<i32>) {
-        self.victim_pid.send_replace(pid);
+    /// Call it as soon as the member's process exists.
+    pub fn set_pid(&self, member: usize, pid: i32) {
+        self.pids.send_modify(|pids| {
+            pids.insert(member, pid);
+        });
     }
 
     pub fn set(&self, links: Links) {
@@ -127,6 +146,12 @@ async fn copy(
             match state {
                 Ok(Links::HEALTHY) => {}
                 Ok(Links::Delayed(delay)) => sleep_until(sent + delay).await,
+                Ok(Links::Lossy(percent)) => {
+                    let losses = (0..).take_while(|_| rand::random_ratio(percent, 100)).count() as u32;
+                    if losses > 0 {
+                        sleep_until(sent + RETRANSMISSION_TIMEOUT * (2u32.saturating_pow(losses) - 1)).await;
+                    }
+                }
                 _ => break,
             }
             sink.write_all(&data).await?;

@@ -1,11 +1,11 @@
 //! The same clients on etcd and on our server, with slow and stalled disks, long entries, starved CPUs, slow links, partitions and
-//! crashes. It counts what the clients notice. Needs root and strace.
+//! crashes. It counts what the clients notice. Needs root, strace and iproute2.
 //!
 //! Invariants:
 //! - Our server must lose no lease and cause no second holder. Only if an election has to time out may it do so where etcd does too.
 //! - A cancelled write may return only if the network has delayed it.
 //! - While a disk never returns, the healthy majority must write, and the other members must fail their health checks.
-//! - Failed calls and pauses are printed, never asserted.
+//! - Failed calls, pauses and latencies are printed, never asserted.
 
 mod conditions;
 mod day;
@@ -13,9 +13,11 @@ mod health;
 mod users;
 
 use self::conditions::Condition;
-use self::users::Outcome;
+use self::users::{Outcome, REMOTE_ADDRESS};
+use crate::harness::namespace::{Private, rerun_in_namespace};
 use crate::harness::process::Programs;
 use crate::harness::report::Report;
+use anyhow::{Context, ensure};
 use clap::ValueEnum as _;
 
 #[derive(Debug, clap::Args)]
@@ -52,22 +54,37 @@ impl Row {
         report.check_that(self.condition.description(), is_no_worse, details);
     }
 
+    fn pair(&self, cell: fn(&Outcome) -> String) -> String {
+        format!("{} / {}", cell(&self.etcd), cell(&self.quorate))
+    }
+
+    fn latency_to_markdown(&self) -> String {
+        let p99 = self.pair(|outcome| format!("{:.0}", outcome.settled_p99_ms));
+        let failed = self.pair(|outcome| outcome.settled_failed_calls.to_string());
+        format!("| {} | {p99} | {failed} |", self.condition.description())
+    }
+
     fn to_markdown(&self) -> String {
-        let pair = |cell: fn(&Outcome) -> String| format!("{} / {}", cell(&self.etcd), cell(&self.quorate));
         let cells = [
             self.condition.description().to_owned(),
-            pair(|outcome| outcome.lost_leases.to_string()),
-            pair(|outcome| outcome.second_holders.to_string()),
-            pair(|outcome| outcome.returned_writes.to_string()),
-            pair(|outcome| outcome.failed_calls.values().sum::<usize>().to_string()),
-            pair(|outcome| format!("{:.1}", outcome.longest_pause_ms / 1000.0)),
-            pair(|outcome| outcome.misleading_seconds.to_string()),
+            self.pair(|outcome| outcome.lost_leases.to_string()),
+            self.pair(|outcome| outcome.second_holders.to_string()),
+            self.pair(|outcome| outcome.returned_writes.to_string()),
+            self.pair(|outcome| outcome.failed_calls.values().sum::<usize>().to_string()),
+            self.pair(|outcome| format!("{:.1}", outcome.longest_pause_ms / 1000.0)),
+            self.pair(|outcome| outcome.misleading_seconds.to_string()),
         ];
         format!("| {} |", cells.join(" | "))
     }
 }
 
 pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<bool> {
+    if let Some(passed) = rerun_in_namespace(Private::Network).await? {
+        return Ok(passed);
+    }
+    ip(&["link", "set", "lo", "up"]).await?;
+    ip(&["address", "add", REMOTE_ADDRESS, "dev", "lo"]).await?;
+
     let mut report = Report::new("bad-days");
     let etcd = programs.upstream("etcd")?;
     let conditions = match options.conditions.as_slice() {
@@ -104,5 +121,20 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
     for row in &rows {
         println!("{}", row.to_markdown());
     }
+
+    rows.retain(|row| row.condition.is_sickness());
+    if !rows.is_empty() {
+        println!("\n| etcd / Quorate, from 10 s after the fault | p99, ms | Failed calls |\n|---|---|---|");
+    }
+    for row in &rows {
+        println!("{}", row.latency_to_markdown());
+    }
     Ok(report.finish())
+}
+
+async fn ip(arguments: &[&str]) -> anyhow::Result<()> {
+    let status = tokio::process::Command::new("ip").args(arguments).status().await;
+    let status = status.context("cannot run ip (package iproute2)")?;
+    ensure!(status.success(), "ip {} has failed", arguments.join(" "));
+    Ok(())
 }

@@ -12,7 +12,7 @@ mod server;
 mod storage;
 mod volume;
 
-use crate::harness::mount_namespace::rerun_in_namespace;
+use crate::harness::namespace::{Private, rerun_in_namespace};
 use crate::harness::process::Programs;
 use crate::harness::report::Report;
 use std::path::PathBuf;
@@ -45,7 +45,7 @@ pub struct Options {
 
 pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<bool> {
     volume::check_requirements()?;
-    if let Some(passed) = rerun_in_namespace().await? {
+    if let Some(passed) = rerun_in_namespace(Private::Mounts).await? {
         return Ok(passed);
     }
     let load = programs.quorate.with_file_name("power-cut-writer");

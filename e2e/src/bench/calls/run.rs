@@ -4,7 +4,7 @@ use crate::harness::access::{Access, kv};
 use crate::harness::gateway::JsonClient;
 use crate::harness::generator::repeat;
 use crate::harness::process::Programs;
-use crate::harness::relay::{Links, Network};
+use crate::harness::relay::{Callers, Links, Network};
 use crate::harness::servers::Servers;
 use crate::harness::usage;
 use crate::harness::watcher::Stream;
@@ -140,7 +140,7 @@ impl Run {
         let mut network = Network::new();
         network.set(Links::Delayed(Duration::from_millis(size as u64) / 2));
         for member in servers.members.iter_mut().filter(|_| is_distant) {
-            member.peer_url = network.add_member(member.peer_address(), true).await?;
+            member.peer_url = network.add_member(member.peer_address(), Callers::All).await?;
         }
         servers.start_all().await?;
 

@@ -5,7 +5,7 @@
 use super::{AGEING_ROUNDS, BUSY, Case, Cluster, nodes};
 use crate::bench::Options;
 use crate::harness::access::Access;
-use crate::harness::mount_namespace::rerun_in_namespace;
+use crate::harness::namespace::{Private, rerun_in_namespace};
 use crate::harness::process::Programs;
 use crate::harness::report::quantile;
 use crate::harness::servers::Servers;
@@ -23,7 +23,7 @@ const DOWNTIME: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_secs(1);
 
 pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<bool> {
-    if let Some(passed) = rerun_in_namespace().await? {
+    if let Some(passed) = rerun_in_namespace(Private::Mounts).await? {
         return Ok(passed);
     }
     let mut report = options.output.report("bench, 200 writes a second on 120 IOPS");

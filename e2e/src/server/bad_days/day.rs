@@ -5,7 +5,7 @@ use super::health;
 use super::users::{Outcome, Settings, Users};
 use crate::harness::hanging_disk::HangingDisk;
 use crate::harness::process::{Programs, signal_user_of};
-use crate::harness::relay::{Links, Network};
+use crate::harness::relay::{Callers, Links, Network};
 use crate::harness::servers::Servers;
 use anyhow::{Context, ensure};
 use nix::sys::signal::Signal;
@@ -30,6 +30,7 @@ struct Day {
     disks: Vec<HangingDisk>,
     directory: TempDir,
     fault: Fault,
+    duration: Duration,
     victims: &'static [usize],
 }
 
@@ -49,6 +50,7 @@ impl Day {
             disks: Vec::new(),
             directory,
             fault: condition.fault(),
+            duration: condition.duration(),
             victims: condition.victims().members(),
         };
         // The victim has another layout in each round and each condition.
@@ -62,8 +64,14 @@ impl Day {
                     day.disks.push(HangingDisk::mount(&mount_point, 512).await?);
                     member.data = mount_point.join("data");
                 }
-                Fault::SlowLinks(_) | Fault::Disconnected | Fault::Silent => {
-                    member.peer_url = day.network.add_member(member.peer_address(), is_victim).await?;
+                fault if fault.links().is_some() => {
+                    let affected = match fault {
+                        Fault::CutLink if is_victim => Callers::Member(0),
+                        Fault::CutLink if n != 0 => Callers::None,
+                        _ if is_victim => Callers::All,
+                        _ => Callers::Member(day.victims[0]),
+                    };
+                    member.peer_url = day.network.add_member(member.peer_address(), affected).await?;
                 }
                 _ => {}
             }
@@ -89,7 +97,7 @@ impl Day {
         self.make_first_member_lead().await?;
         users.toggle_bad_time().await?;
         let access = self.servers.access();
-        let (samples, injected) = tokio::join!(health::sample(&access, self.fault.duration()), self.inject_fault());
+        let (samples, injected) = tokio::join!(health::sample(&access, self.duration), self.inject_fault());
         injected?;
         if self.fault != Fault::HungDisk {
             users.toggle_bad_time().await?;
@@ -116,7 +124,8 @@ impl Day {
     async fn start_members(&mut self) -> anyhow::Result<()> {
         for n in 0..3 {
             self.servers.start(n)?;
-            self.network.set_victim(self.servers.pid(self.victims[0]));
+            self.network
+                .set_pid(n, self.servers.pid(n).context("the member has exited")?);
         }
         self.make_first_member_lead().await
     }
@@ -145,9 +154,8 @@ impl Day {
 
     /// Returns after the fault's duration.
     async fn inject_fault(&mut self) -> anyhow::Result<()> {
-        let (duration, victim) = (self.fault.duration(), self.victims[0]);
+        let (duration, victim) = (self.duration, self.victims[0]);
         match self.fault {
-            Fault::None | Fault::SlowDisk(_) | Fault::LongEntries => sleep(duration).await,
             Fault::StalledDisk => {
                 self.disks.iter_mut().try_for_each(|disk| disk.hang(duration))?;
                 self.wait_for_disks().await?;
@@ -165,23 +173,19 @@ impl Day {
                     sleep(Duration::from_millis(50)).await;
                 }
             }
-            Fault::SlowLinks(delay) => self.disturb(Links::Delayed(delay), duration).await,
-            Fault::Disconnected => self.disturb(Links::Closed, duration).await,
-            Fault::Silent => self.disturb(Links::Stalled, duration).await,
             Fault::Frozen => self.freeze(victim, duration).await?,
             Fault::Crashed => {
                 self.servers.stop(victim, Signal::SIGKILL).await?;
                 sleep(duration).await;
                 self.servers.start(victim)?;
             }
+            fault => {
+                self.network.set(fault.links().unwrap_or(Links::HEALTHY));
+                sleep(duration).await;
+                self.network.set(Links::HEALTHY);
+            }
         }
         Ok(())
-    }
-
-    async fn disturb(&self, links: Links, duration: Duration) {
-        self.network.set(links);
-        sleep(duration).await;
-        self.network.set(Links::HEALTHY);
     }
 
     async fn freeze(&self, member: usize, duration: Duration) -> anyhow::Result<()> {

@@ -9,6 +9,9 @@ use std::process::Stdio;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
+/// The address of the client that knows all members. A member sends no client away that calls from loopback.
+pub const REMOTE_ADDRESS: &str = "192.0.2.1";
+
 /// What the clients have noticed.
 #[derive(Debug, Default, Deserialize)]
 pub struct Outcome {
@@ -19,6 +22,9 @@ pub struct Outcome {
     /// By gRPC code.
     pub failed_calls: BTreeMap<String, usize>,
     pub longest_pause_ms: f64,
+    /// Of the calls from 10 s after the start of the fault until its end.
+    pub settled_p99_ms: f64,
+    pub settled_failed_calls: usize,
     /// Seconds in which a member passed a health check and failed a write.
     #[serde(skip)]
     pub misleading_seconds: usize,
@@ -38,6 +44,8 @@ impl Outcome {
         for (code, calls) in round.failed_calls {
             *self.failed_calls.entry(code).or_default() += calls;
         }
+        self.settled_failed_calls += round.settled_failed_calls;
+        self.settled_p99_ms = self.settled_p99_ms.max(round.settled_p99_ms);
         self.longest_pause_ms = self.longest_pause_ms.max(round.longest_pause_ms);
     }
 }
@@ -79,6 +87,7 @@ impl Users {
         let mut process = Command::new(programs.upstream("users")?)
             .arg(format!("-endpoints={}", settings.endpoints.join(",")))
             .arg(format!("-reachable={}", settings.reachable.join(",")))
+            .arg(format!("-from={REMOTE_ADDRESS}"))
             .arg(format!("-seed={}", settings.seed))
             .arg(format!("-long-entries={}", settings.sends_long_entries))
             .stdin(Stdio::piped())

@@ -2,7 +2,7 @@
 
 use super::proxy::Proxy;
 use super::server_errors::ServerErrors;
-use crate::harness::relay::{Links, Network};
+use crate::harness::relay::{Callers, Links, Network};
 use crate::harness::servers::{Member, Servers};
 use crate::harness::slow_link::{SlowLink, Speed};
 use anyhow::Context;
@@ -75,7 +75,7 @@ impl Cluster {
 
     async fn add_proxy(&mut self) -> anyhow::Result<()> {
         for member in &mut self.servers.members {
-            member.peer_url = self.network.add_member(member.peer_address(), true).await?;
+            member.peer_url = self.network.add_member(member.peer_address(), Callers::All).await?;
         }
 
         let proxy = Proxy::open(self.servers.members.iter().map(Member::client_address).collect()).await?;
@@ -87,7 +87,7 @@ impl Cluster {
     async fn add_slow_links(&mut self) -> anyhow::Result<()> {
         self.network.set(Links::Delayed(DELAY));
         for member in &self.servers.members {
-            let delayed = self.network.add_member(member.client_address(), true).await?;
+            let delayed = self.network.add_member(member.client_address(), Callers::All).await?;
             self.slow_links.push(SlowLink::open(&delayed, Speed::Slow).await?);
         }
         self.advertise(self.slow_links.iter().map(|link| link.endpoint.clone()).collect());

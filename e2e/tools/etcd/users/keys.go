@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -20,12 +21,16 @@ const (
 	steadyTimeout = 2 * time.Second
 	// The pause before an impatient client writes its next value. A write that is merely on its way arrives within it.
 	retryPause = time.Second
+	// The cluster has this long to react to a sick member.
+	reactionTime = 10 * time.Second
 )
 
 // callSteadily sends 50 puts and 50 linearizable reads a second to all members.
 func (w *world) callSteadily() func(*summary) {
 	var mutex sync.Mutex
 	failed := map[string]int{}
+	var settled []time.Duration
+	settledFailed := 0
 	lastWrite, longestPause := time.Now(), time.Duration(0)
 	w.pace(10*time.Millisecond, func(n int) {
 		op := clientv3.OpGet(steadyKey)
@@ -36,9 +41,16 @@ func (w *world) callSteadily() func(*summary) {
 		w.work.Go(func() {
 			ctx, cancel := context.WithTimeout(w.alive, steadyTimeout)
 			defer cancel()
+			began, badSince := time.Now(), w.badSince.Load()
 			_, err := w.balanced.Do(ctx, op)
 			mutex.Lock()
 			defer mutex.Unlock()
+			if badSince != nil && began.Sub(*badSince) >= reactionTime {
+				settled = append(settled, time.Since(began))
+				if err != nil {
+					settledFailed++
+				}
+			}
 			if err != nil {
 				failed[codeOf(err)]++
 			} else if op.IsPut() {
@@ -49,7 +61,10 @@ func (w *world) callSteadily() func(*summary) {
 	var stoppedAt atomic.Pointer[time.Time]
 	context.AfterFunc(w.running, func() { stoppedAt.Store(new(time.Now())) })
 	return func(result *summary) {
-		result.FailedCalls = failed
+		result.FailedCalls, result.SettledFailedCalls = failed, settledFailed
+		if slices.Sort(settled); len(settled) > 0 {
+			result.SettledP99Ms = settled[len(settled)*99/100].Seconds() * 1000
+		}
 		result.LongestPauseMs = max(longestPause, stoppedAt.Load().Sub(lastWrite)).Seconds() * 1000
 	}
 }
@@ -143,7 +158,7 @@ func putWithin(client *clientv3.Client, key string, patience time.Duration, hasD
 }
 
 // sendLongEntries stores 51,200 keys. During the bad time, two clients send transactions that compare all their values 16 times.
-func (w *world) sendLongEntries(isBadTime *atomic.Bool) {
+func (w *world) sendLongEntries() {
 	for batch := range 400 {
 		var puts []clientv3.Op
 		for n := range 128 {
@@ -158,7 +173,7 @@ func (w *world) sendLongEntries(isBadTime *atomic.Bool) {
 	for range 2 {
 		w.work.Go(func() {
 			for w.running.Err() == nil {
-				if isBadTime.Load() {
+				if w.badSince.Load() != nil {
 					// Such a transaction may fail.
 					_, _ = w.safe.Txn(w.running).If(compares...).Then(clientv3.OpPut("/compared", "")).Commit()
 				}

@@ -1,7 +1,7 @@
 // Command users runs the clients of `e2e bad-days`. They use etcd's own client library, because its balancing, retries and
 // sessions determine what applications notice.
 //
-//	users -endpoints A,B,C -reachable B,C [-seed N] [-long-entries]
+//	users -endpoints A,B,C -reachable B,C -from ADDRESS [-seed N] [-long-entries]
 //
 // It prints "ready" once all clients run. A line on its standard input starts or ends the bad time, and the end of the input ends
 // the clients. It then prints a summary as JSON.
@@ -15,6 +15,7 @@ import (
 	"fmt"
 	"log"
 	"math/rand/v2"
+	"net"
 	"os"
 	"strings"
 	"sync"
@@ -23,6 +24,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+	"google.golang.org/grpc"
 )
 
 const (
@@ -40,6 +42,9 @@ type summary struct {
 	// By gRPC code.
 	FailedCalls    map[string]int `json:"failed_calls"`
 	LongestPauseMs float64        `json:"longest_pause_ms"`
+	// Of the calls that start during the bad time, once the cluster has had time to react.
+	SettledP99Ms       float64 `json:"settled_p99_ms"`
+	SettledFailedCalls int     `json:"settled_failed_calls"`
 }
 
 // world is what all clients share.
@@ -55,6 +60,8 @@ type world struct {
 	seed           uint64
 	generators     atomic.Uint64
 	work           sync.WaitGroup
+	// When the bad time has started, or nil outside of it.
+	badSince atomic.Pointer[time.Time]
 }
 
 func must[T any](value T, err error) T {
@@ -66,6 +73,15 @@ func must[T any](value T, err error) T {
 
 func connect(endpoints ...string) *clientv3.Client {
 	return must(clientv3.New(clientv3.Config{Endpoints: endpoints, DialTimeout: time.Minute, Logger: zap.NewNop()}))
+}
+
+func connectFrom(address string, endpoints []string) *clientv3.Client {
+	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(address)}}
+	dial := func(ctx context.Context, to string) (net.Conn, error) { return dialer.DialContext(ctx, "tcp", to) }
+	return must(clientv3.New(clientv3.Config{
+		Endpoints: endpoints, DialTimeout: time.Minute, Logger: zap.NewNop(),
+		DialOptions: []grpc.DialOption{grpc.WithContextDialer(dial)},
+	}))
 }
 
 func connectEach(endpoints []string) (clients []*clientv3.Client) {
@@ -115,6 +131,7 @@ func (w *world) pace(interval time.Duration, start func(n int)) {
 func main() {
 	endpoints := flag.String("endpoints", "", "the client URLs of all members")
 	reachable := flag.String("reachable", "", "those of the members that keep running and reaching a quorum")
+	from := flag.String("from", "", "the address of the client that balances over all members")
 	seed := flag.Uint64("seed", 1, "determines deadlines and the times for which locks are held")
 	longEntries := flag.Bool("long-entries", false, "send expensive transactions during the bad time")
 	flag.Parse()
@@ -125,18 +142,19 @@ func main() {
 	all, safe := strings.Split(*endpoints, ","), strings.Split(*reachable, ",")
 	w := &world{
 		alive: alive, running: running, seed: *seed,
-		pinned: connectEach(all), reachable: connectEach(safe), balanced: connect(all...), safe: connect(safe...),
+		pinned: connectEach(all), reachable: connectEach(safe), balanced: connectFrom(*from, all), safe: connect(safe...),
 	}
-	var isBadTime atomic.Bool
 	if *longEntries {
-		w.sendLongEntries(&isBadTime)
+		w.sendLongEntries()
 	}
 	// Each starts its clients, and returns a function that counts what they have noticed.
 	collectors := []func(*summary){w.keepLeases(), w.holdLocks(), w.watch(), w.writeImpatiently(), w.callSteadily()}
 	fmt.Println("ready")
 
 	for input := bufio.NewScanner(os.Stdin); input.Scan(); {
-		isBadTime.Store(!isBadTime.Load())
+		if !w.badSince.CompareAndSwap(nil, new(time.Now())) {
+			w.badSince.Store(nil)
+		}
 	}
 	stop()
 	w.work.Wait()
