@@ -159,12 +159,38 @@ fn reinstall_does_not_start_empty_beside_retained_data(server: &ApiServer) {
     install(server, "d", &["--reset-values"]).expect("an existing cluster can be upgraded");
 }
 
+/// The operator's part is the simulator's script `generated-root-password-returns`.
+fn reinstall_leaves_the_root_password_to_the_operator_that_has_kept_it(server: &ApiServer) {
+    let secret = || get(server, &["secret/e-etcd"]);
+    install(server, "e", &[]).unwrap();
+    assert!(secret()["data"]["etcd-root-password"].is_string());
+    test_support::run(server.command("helm").args(["uninstall", "e", "--no-hooks"]));
+
+    let metadata = json!({"name": "e-etcd-kept-1", "labels": {"quorate.dev/kept-for": "e-etcd"}});
+    let kept = json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata});
+    server.apply(&kept.to_string()).unwrap();
+    install(server, "e", &[]).unwrap();
+    assert_eq!(secret()["data"], json!(null));
+    let annotations = &secret()["metadata"]["annotations"];
+    assert_eq!(annotations["quorate.dev/generate-password"], "etcd-root-password");
+
+    let filled = json!({"data": {"etcd-root-password": "a2VwdA=="}}).to_string();
+    server.kubectl(&["patch", "secret/e-etcd", "--type=merge", "--patch", &filled]);
+    install(server, "e", &[]).unwrap();
+    assert_eq!(
+        secret()["data"]["etcd-root-password"],
+        "a2VwdA==",
+        "an upgrade keeps it"
+    );
+}
+
 /// The cases share one API server, because it takes seconds to start.
 #[test]
 #[ignore = "needs kube-apiserver and helm"]
 fn releases_share_a_namespace_wait_and_protect_retained_data() {
     let server = ApiServer::start();
     reinstall_does_not_start_empty_beside_retained_data(&server);
+    reinstall_leaves_the_root_password_to_the_operator_that_has_kept_it(&server);
     readiness_follows_the_current_spec(&server);
     server.kubectl(&["delete", "etcdclusters", "--all"]);
     each_operator_claims_only_the_cluster_of_its_release(&server);

@@ -149,6 +149,7 @@ fn decide(view: &ClusterView<'_>, program: &SelectedProgram, journal: &mut Journ
     // Add the requests that the deciders have just acted on.
     journal.requests = Requests::of(journal);
     migration::note(view, journal, &next);
+    connections::note_prepared_data(view, journal, &next);
     // Note the step before the back-off turns it into a wait, so that its retries count as the same step.
     journal.note_next(&next, view.now);
     let next = back_off(next, journal, view.now);

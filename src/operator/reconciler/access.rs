@@ -112,7 +112,7 @@ impl Publication<'_> {
         });
     }
 
-    /// Records which Secrets have their passwords, and revokes the certificates that these Secrets have made
+    /// Records which Secrets have their credentials, and revokes the certificates that these Secrets have made
     /// unnecessary. Returns the problems to report.
     pub async fn finish(
         self,
@@ -127,13 +127,19 @@ impl Publication<'_> {
             clients::update(store).await?;
         }
 
-        let mut strict = self.published;
-        strict.retain(|client| client.has_only_password_access());
-        if !strict.is_empty()
-            && let Some(mut issued) = store.issued().await?
+        if !self.published.is_empty()
+            && let Some(before) = store.issued().await?
         {
-            strict.iter().for_each(|client| issued.require_password(&client.name));
-            store.put_issued(&issued).await?;
+            let mut issued = before.clone();
+            for client in self.published {
+                issued.note_published(&client.name);
+                if client.has_only_password_access() {
+                    issued.require_password(&client.name);
+                }
+            }
+            if issued != before {
+                store.put_issued(&issued).await?;
+            }
         }
         Ok(problems)
     }
@@ -167,6 +173,8 @@ pub struct AccessSync {
     done: Option<(Users, Instant)>,
     /// Those of passwords that have reached etcd.
     pub(super) withdrawals: Withdrawals,
+    /// Those of passwords that the stored login has.
+    pub(super) recorded_withdrawals: Withdrawals,
     pub(super) unpublished: Option<Vec<Unpublished>>,
 }
 

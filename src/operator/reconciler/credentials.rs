@@ -36,10 +36,12 @@ impl CredentialTracker {
     ) {
         state.credentials.peer_port = rotations.peer_port;
         state.credentials.unpublished.clone_from(&access.unpublished);
-        state.credentials.withdrawals = self.knows_withdrawals.then_some(Withdrawals {
-            removals: access.withdrawals.removals + rotations.revocations,
-            ..access.withdrawals
-        });
+        let with_certificates = |passwords: Withdrawals| Withdrawals {
+            removals: passwords.removals + rotations.revocations,
+            ..passwords
+        };
+        state.credentials.withdrawals = self.knows_withdrawals.then(|| with_certificates(access.withdrawals));
+        state.credentials.recorded_withdrawals = with_certificates(access.recorded_withdrawals);
         state.credentials.revoked_cas = self.are_applied.then_some(rotations.revoked);
         state.credentials.client_ca_change = rotations.client_ca_change;
         state.credentials.revocation_list = rotations.revocation_list;

@@ -57,6 +57,19 @@ impl Kept {
     }
 }
 
+/// The cluster that now has the name for which a copy was made.
+#[derive(Debug, Clone, Copy)]
+pub struct Namesake<'a> {
+    pub uid: &'a str,
+    /// It has a cluster id.
+    pub has_started: bool,
+}
+
+/// Whether no cluster uses a copy, or may still take it over. `holder` is that of [`Kept::holder`].
+pub fn is_unused(holder: Option<&str>, cluster: Option<Namesake<'_>>) -> bool {
+    cluster.is_none_or(|cluster| cluster.has_started && holder != Some(cluster.uid))
+}
+
 /// Whether the cluster's credentials may be written and published.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Credentials {
@@ -176,7 +189,8 @@ async fn take_over(
 
     if ca_settings.is_some() {
         if let Some(issued) = &copy.issued {
-            store.put_issued(&issued.for_successor()).await?;
+            let is_in_spec = |name: &str| spec.clients.iter().any(|client| client.name == name);
+            store.put_issued(&issued.for_successor(is_in_spec)).await?;
         }
         if let Some(mut ca) = copy.ca.or(ca) {
             ca.is_provisional = false;
@@ -239,4 +253,18 @@ async fn update(
         return Ok(());
     }
     store.put_copy(&name, &copy).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copy_is_unused_once_no_cluster_has_it_or_may_take_it() {
+        let with = |uid, has_started| is_unused(Some("first"), Some(Namesake { uid, has_started }));
+        assert!(is_unused(Some("first"), None));
+        assert!(!with("first", true));
+        assert!(!with("second", false));
+        assert!(with("second", true));
+    }
 }

@@ -88,16 +88,25 @@ impl Issued {
             certificate.names_user.get_or_insert_with(|| names_user(identity));
         }
         self.present.insert(client.to_owned(), new.clone());
+    }
+
+    /// Call it once a client's Secret has its credentials. Until then, a retry must find the inherited ones.
+    pub fn note_published(&mut self, client: &str) {
         self.inherited.remove(client);
     }
 
-    /// The same record for a cluster that continues this one's data.
-    pub fn for_successor(&self) -> Issued {
-        Issued {
+    /// The same record for a cluster that continues this one's data. The clients that it lacks are revoked before any of
+    /// its members starts.
+    pub fn for_successor(&self, is_in_spec: impl Fn(&str) -> bool) -> Issued {
+        let mut successor = Issued {
             inherited: self.present.keys().cloned().collect(),
             revocations: 0,
             ..self.clone()
+        };
+        for certificate in successor.certificates.values_mut() {
+            certificate.is_revoked |= !is_in_spec(&certificate.client);
         }
+        successor
     }
 
     /// The credentials that a client has from an earlier cluster. They are published again, so that the reported expiry
@@ -148,6 +157,10 @@ impl Issued {
 
     /// Revokes the certificates of all clients that are not in the spec, and forgets the expired ones.
     pub fn revoke_others(&mut self, is_in_spec: impl Fn(&str) -> bool, now: SystemTime) -> Vec<Removal> {
+        // No member has admitted these, so their removal leaves no connection to end.
+        let mut never_admitted = self.inherited.clone();
+        never_admitted.retain(|client| self.present.get(client).is_some_and(|latest| self.is_revoked(latest)));
+
         let is_valid = |certificate: &Certificate| timestamp(certificate.not_after) + CLOCK_SKEW > now;
         self.certificates.retain(|_, certificate| is_valid(certificate));
         for certificate in self.certificates.values_mut() {
@@ -159,7 +172,7 @@ impl Issued {
             let is_complete = !self.incomplete.remove(&client);
             self.pending.insert(client.clone(), identity);
             self.inherited.remove(&client);
-            self.revocations += 1;
+            self.revocations += u64::from(!never_admitted.contains(&client));
             removals.push(Removal { client, is_complete });
         }
         removals
@@ -318,6 +331,24 @@ mod tests {
         assert_eq!(revoked(&upgraded), [false; 3]);
         upgraded.revoke_passwordless("a");
         assert_eq!(revoked(&upgraded), [true, true, false]);
+    }
+
+    #[test]
+    fn successor_counts_only_removals_of_clients_that_it_has_admitted() {
+        let (now, mut issued) = (SystemTime::now(), Issued::default());
+        let [kept, missing] = identities(now);
+        issued.record("kept", &kept, None, false);
+        issued.record("missing", &missing, None, false);
+
+        let mut successor = issued.for_successor(|client| client == "kept");
+        assert!(successor.is_revoked(&missing) && !successor.is_revoked(&kept));
+        assert_eq!(successor.revoke_others(|client| client == "kept", now).len(), 1);
+        assert_eq!(successor.revocations(), 0);
+
+        successor.record("kept", &kept, Some(&kept), false);
+        assert_eq!(successor.inherited("kept"), Some(kept), "its Secret is not written yet");
+        successor.revoke_others(|_| false, now);
+        assert_eq!(successor.revocations(), 1);
     }
 
     #[test]

@@ -1,18 +1,19 @@
 //! Restarts the members of upstream etcd after access was withdrawn. It checks a client only when a watch starts, so
 //! nothing else ends the watches of a removed client, or those that were opened with an old password.
 //!
-//! Invariant: a member counts as restarted only if its process began after the withdrawal had reached etcd.
+//! Invariant: a member needs no restart only if its process began after the withdrawal had reached etcd, or its data.
 
 use alloc::collections::BTreeSet;
 use core::time::Duration;
 
 use super::rollout;
 use crate::prelude::*;
-use crate::vocabulary::credentials::OpenConnections;
+use crate::vocabulary::credentials::{OpenConnections, PreparedData};
 use crate::vocabulary::revocation::Stage;
 use crate::vocabulary::spec::Engine;
 use crate::vocabulary::state::{Member, Process};
-use crate::{ClusterView, Journal, Next, Reason, Timestamp};
+use crate::vocabulary::step::CreateMode;
+use crate::{ClusterView, Journal, Next, Reason, Step, Timestamp};
 
 /// The restarts begin when nothing has been withdrawn for this long, so that the edits of one rollout share them.
 const QUIET_TIME: Duration = Duration::from_secs(20);
@@ -31,7 +32,14 @@ pub(crate) fn advance(view: &ClusterView<'_>, journal: &mut Journal) {
     let Some(observed) = view.state.credentials.withdrawals else {
         return;
     };
-    let before = core::mem::replace(&mut access.withdrawals, observed);
+    let mut before = core::mem::replace(&mut access.withdrawals, observed);
+    if let Some(prepared) = access.prepared.filter(|data| data.replaces != journal.cluster_id) {
+        before.removals = before.removals.max(prepared.withdrawals.removals);
+        before.new_passwords = before.new_passwords.max(prepared.withdrawals.new_passwords);
+        if observed == view.state.credentials.recorded_withdrawals {
+            access.prepared = None;
+        }
+    }
     let has_removal = observed.removals > before.removals;
     let is_withdrawn = has_removal || observed.new_passwords > before.new_passwords;
     // A revocation ends with its own restarts.
@@ -52,6 +60,28 @@ pub(crate) fn advance(view: &ClusterView<'_>, journal: &mut Journal) {
         has_removal: has_removal || earlier.is_some_and(|open| open.has_removal),
         has_started: false,
     });
+}
+
+/// Notes the withdrawals that restored or recovered data will contain. Only the first attempt counts, because a later
+/// one may find the work of the first.
+pub(crate) fn note_prepared_data(view: &ClusterView<'_>, journal: &mut Journal, next: &Next) {
+    let prepares_data = matches!(
+        next,
+        Next::Take {
+            step: Step::RecoverQuorum { .. }
+                | Step::CreateMember {
+                    create: CreateMode::Restored { .. },
+                    ..
+                },
+            ..
+        }
+    );
+    if prepares_data && view.spec.engine == Engine::Etcd {
+        journal.access.prepared.get_or_insert(PreparedData {
+            replaces: journal.cluster_id,
+            withdrawals: view.state.credentials.recorded_withdrawals,
+        });
+    }
 }
 
 /// `None` if no process can have connections. The inner value is `None` while the member's node does not respond.

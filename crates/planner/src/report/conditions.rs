@@ -38,7 +38,7 @@ pub(crate) struct Draft {
     /// `None` is `Unknown`.
     on: Option<bool>,
     reason: ConditionReason,
-    message: String,
+    pub(super) message: String,
 }
 
 impl Draft {
@@ -222,7 +222,7 @@ fn optional_conditions(view: &ClusterView<'_>, journal: &Journal, planned: Optio
             .halt()
             .map(|halt| Draft::new(ConditionType::UpdateHalted, true, halt.code(), halt.to_string())),
     );
-    drafts.extend(credentials::open_connections(view, journal).or_else(|| edits::spec_applied(view, planned)));
+    drafts.extend(edits::spec_applied(view, journal, planned));
     drafts.extend(edits::crashes(view));
     drafts.extend(volumes_protected(view));
     drafts.extend(within_limits(view));

@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use super::conditions::Draft;
-use crate::changes::{connections, revocation};
+use crate::changes::revocation;
 use crate::facts::peer_port;
 use crate::prelude::*;
 use crate::vocabulary::credentials::{Authentication, CaChange};
@@ -58,17 +58,6 @@ pub(crate) fn platform_ready(view: &ClusterView<'_>, journal: &Journal) -> Draft
         code,
         problems.join("; "),
     )
-}
-
-/// `SpecApplied`, while connections from before a withdrawal of access may be open.
-pub(crate) fn open_connections(view: &ClusterView<'_>, journal: &Journal) -> Option<Draft> {
-    let message = connections::describe(view, journal)?;
-    Some(Draft::new(
-        ConditionType::SpecApplied,
-        false,
-        ConditionReason::AdmitsOtherClients,
-        message,
-    ))
 }
 
 pub(crate) fn certificates_valid(view: &ClusterView<'_>) -> Draft {

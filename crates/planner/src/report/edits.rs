@@ -3,18 +3,32 @@
 use core::time::Duration;
 
 use super::conditions::Draft;
-use crate::changes::quota;
+use crate::changes::{connections, quota};
 use crate::prelude::*;
 use crate::vocabulary::state::{Member, Process};
 use crate::vocabulary::update::{Hold, Rollout};
 use crate::vocabulary::values::{ConditionReason, ConditionType};
-use crate::{ClusterView, Reason, cause};
+use crate::{ClusterView, Journal, Reason, cause};
 
 /// Crashes and edits are reported for this long.
 const RECENT: Duration = Duration::from_secs(24 * 3600);
 
-/// Only while a voter runs without the last edit.
-pub(super) fn spec_applied(view: &ClusterView<'_>, planned: Option<&Reason>) -> Option<Draft> {
+/// Only while a voter runs without the last edit, or may have connections from before a withdrawal of access.
+pub(super) fn spec_applied(view: &ClusterView<'_>, journal: &Journal, planned: Option<&Reason>) -> Option<Draft> {
+    let edit = unapplied_edit(view, planned);
+    let Some(open) = connections::describe(view, journal) else {
+        return edit;
+    };
+    let messages = Vec::from_iter([open].into_iter().chain(edit.map(|edit| edit.message)));
+    Some(Draft::new(
+        ConditionType::SpecApplied,
+        false,
+        ConditionReason::AdmitsOtherClients,
+        messages.join("; "),
+    ))
+}
+
+fn unapplied_edit(view: &ClusterView<'_>, planned: Option<&Reason>) -> Option<Draft> {
     let kind = ConditionType::SpecApplied;
     let Some(edit) = &view.update.unapplied else {
         return Some(Draft::new(

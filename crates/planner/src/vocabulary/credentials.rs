@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use super::access::{ADMINISTRATORS, ROOT};
 use super::spec::{ClusterSpec, Issuer};
-use crate::Timestamp;
 use crate::prelude::*;
+use crate::{ClusterId, Timestamp};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Credentials {
@@ -25,6 +25,8 @@ pub struct Credentials {
     pub unpublished: Option<Vec<Unpublished>>,
     /// `None` until the Secrets and etcd's users are known to be up to date.
     pub withdrawals: Option<Withdrawals>,
+    /// Includes those that have not reached etcd yet. The counts are too low until the Secrets have been read.
+    pub recorded_withdrawals: Withdrawals,
 }
 
 /// A client whose Secret cannot be written.
@@ -70,6 +72,18 @@ pub struct AccessRecord {
     pub refused_clients: Vec<String>,
     pub withdrawals: Withdrawals,
     pub open_connections: Option<OpenConnections>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prepared: Option<PreparedData>,
+}
+
+/// Data that a restore or a recovery has given the current users before any member served it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct PreparedData {
+    /// The data is in use once the cluster has another id than this.
+    pub replaces: Option<ClusterId>,
+    /// Those that were recorded before the work on the data began.
+    pub withdrawals: Withdrawals,
 }
 
 impl AccessRecord {

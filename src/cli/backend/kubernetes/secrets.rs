@@ -3,14 +3,14 @@
 use crate::api::keys::{CLUSTER_UID, KEPT_FOR};
 use crate::api::{EtcdCluster, convert};
 use crate::operator::reconciler::client_secret::identity_keys;
+use crate::operator::reconciler::kept::{self, Namesake};
 use crate::operator::runtime::kubernetes::names::Names;
 use crate::planner::access::PasswordSource;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
 
-/// The names of the kept credentials in a namespace whose last cluster is gone, and that no new cluster may still
-/// take over. Their content is not read.
+/// The names of the unused kept credentials in a namespace. Their content is not read.
 pub async fn unused_copies(client: &Client, namespace: &str) -> kube::Result<Vec<String>> {
     let secrets: Api<Secret> = Api::namespaced(client.clone(), namespace);
     let copies = secrets.list_metadata(&ListParams::default().labels(KEPT_FOR)).await?;
@@ -18,15 +18,12 @@ pub async fn unused_copies(client: &Client, namespace: &str) -> kube::Result<Vec
     let clusters = clusters.list(&ListParams::default()).await?;
 
     let unused = copies.iter().filter(|copy| {
-        let may_use = |cluster: &EtcdCluster| {
-            let has_started = cluster
-                .status
-                .as_ref()
-                .is_some_and(|status| status.cluster_id.is_some());
-            let is_successor = copy.labels().get(KEPT_FOR) == cluster.metadata.name.as_ref();
-            copy.annotations().get(CLUSTER_UID) == cluster.metadata.uid.as_ref() || (is_successor && !has_started)
-        };
-        !clusters.iter().any(may_use)
+        let is_named = |cluster: &&EtcdCluster| copy.labels().get(KEPT_FOR) == cluster.metadata.name.as_ref();
+        let namesake = clusters.iter().find(is_named).map(|cluster| Namesake {
+            uid: cluster.metadata.uid.as_deref().unwrap_or_default(),
+            has_started: cluster.status.iter().any(|status| status.cluster_id.is_some()),
+        });
+        kept::is_unused(copy.annotations().get(CLUSTER_UID).map(String::as_str), namesake)
     });
     Ok(unused.map(ResourceExt::name_any).collect())
 }

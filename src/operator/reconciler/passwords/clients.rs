@@ -125,6 +125,7 @@ pub async fn update(store: &mut impl CredentialStore) -> Result<ClientPasswords,
         if login.record != before {
             store_login(store, login).await?;
         }
+        store.access_sync().recorded_withdrawals = login.record.withdrawals;
     }
     Ok(ClientPasswords {
         login,

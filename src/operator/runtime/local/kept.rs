@@ -1,7 +1,8 @@
 //! The credentials that outlive a cluster's directory: `.kept/<cluster>/` beside it has one file for each copy.
 
+use super::journal;
 use super::records::{ClusterRecord, Layout};
-use crate::operator::reconciler::kept::Kept;
+use crate::operator::reconciler::kept::{Kept, Namesake, is_unused};
 use crate::system::files;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -28,17 +29,19 @@ pub(super) fn read(directory: &Path) -> Result<BTreeMap<String, Kept>, files::Er
     Ok(copies)
 }
 
-/// The files of the copies whose last cluster is no longer in the operator's directory `root`.
+/// The files of the unused copies in the operator's directory `root`.
 pub fn unused(root: &Path) -> Result<Vec<PathBuf>, files::Error> {
     let mut unused = Vec::new();
     for cluster in list(&root.join(KEPT))? {
         let layout = Layout::new(root, &cluster);
-        let (uid, directory) = (
-            ClusterRecord::load(&layout)?.map(|record| record.uid),
-            directory(&layout),
-        );
+        let (record, directory) = (ClusterRecord::load(&layout)?, directory(&layout));
+        let has_started = journal::load(&layout)?.cluster_id.is_some();
+        let namesake = record.as_ref().map(|record| Namesake {
+            uid: &record.uid,
+            has_started,
+        });
         let mut copies = read(&directory)?;
-        copies.retain(|_, copy| copy.holder() != uid.as_deref());
+        copies.retain(|_, copy| is_unused(copy.holder(), namesake));
         unused.extend(copies.keys().map(|name| file(&directory, name)));
     }
     Ok(unused)

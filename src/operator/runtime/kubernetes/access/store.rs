@@ -68,7 +68,7 @@ impl CredentialStore for CredentialManager<'_> {
 
         let patch = json!({
             "metadata": {"resourceVersion": secret.resource_version()},
-            "stringData": {&reference.key: password.expose()},
+            "data": {&reference.key: ByteString(password.expose().into())},
         });
         let secrets = self.writer.api::<Secret>();
         let patched = secrets
