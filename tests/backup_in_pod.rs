@@ -2,6 +2,7 @@
 
 use quorate::api::EtcdBackup;
 use quorate::api::etcd_backup::BackupPhase;
+use quorate::backup::jobs::batch::{Action, Batch, Item};
 use quorate::backup::jobs::pod::Outcome;
 use quorate::etcd_client::connect;
 use std::net::TcpListener;
@@ -162,8 +163,18 @@ async fn encrypted_backup_is_verified_restored_and_removed() {
     );
 
     object.status = Some(outcome.status);
-    let (output, outcome) = pod.backup(&object, &member.url, &["--remove".to_owned()]);
-    assert!(output.status.success() && outcome == Outcome::default(), "{outcome:?}");
+    let removal = Item {
+        action: Action::Remove,
+        key: key.clone(),
+        key_id: None,
+        fingerprint: quorate::api::convert::fingerprint(&object),
+        bytes: 0,
+        is_unusable: false,
+    };
+    let batch = Batch { items: vec![removal] };
+    let (output, outcome) = pod.backup(&object, &member.url, &[format!("--batch={}", batch.encode().concat())]);
+    assert!(output.status.success(), "{outcome:?}");
+    assert!(batch.results(&outcome).eq([Outcome::default()]));
     assert!(!dir.path().join("volume/etcd").join(&key).exists());
 }
 

@@ -112,7 +112,7 @@ async fn cache_follows_changes_and_repeated_events_are_merged() {
         Arc::new(Metrics::default()),
         Watchdog::default(),
     );
-    watches.cache(&cache, move |_| {
+    watches.cache(&cache, std::convert::identity::<ConfigMap>, move |_| {
         count.fetch_add(1, Ordering::SeqCst);
     });
     watches.synced().await;

@@ -6,7 +6,7 @@
 use prometheus_client::encoding::text::encode;
 use quorate::api::{EtcdBackup, EtcdCluster};
 use quorate::operator::controller::metrics::{Metrics, Objects};
-use quorate::operator::runtime::kubernetes::api_client::cache::Cache;
+use quorate::operator::runtime::kubernetes::api_client::cache::{Cache, Key};
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -178,8 +178,9 @@ fn operator_metrics() -> BTreeSet<String> {
     .expect("a schedule");
     let (clusters, backups) = (Cache::default(), Cache::default());
     clusters.put(cluster);
-    backups.put(backup);
-    backups.put(schedule);
+    for object in [backup, schedule] {
+        backups.insert(Key::of(&object), String::new(), std::sync::Arc::new(object.into()));
+    }
     let metrics = Metrics::default();
     metrics.reconcile("settled", Duration::from_millis(1));
     metrics.step("Promote", true);

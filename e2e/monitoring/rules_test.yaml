@@ -20,7 +20,7 @@ tests:
   - {series: 'quorate_cluster_members_ready{namespace="n", name="db"}', values: '3x60'}
   - {series: 'quorate_cluster_certificate_expiry_timestamp_seconds{namespace="n", name="db"}', values: '31536000x60'}
   - {series: 'quorate_cluster_backup_verified_timestamp_seconds{namespace="n", name="db"}', values: '0+60x60'}
-  - {series: 'quorate_backup_phase{namespace="n", name="db-1", phase="Completed"}', values: '1x60'}
+  - {series: 'quorate_backup_phase{namespace="n", name="db-1", phase="Running"}', values: '1x60'}
   - {series: 'quorate_backup_scheduled_timestamp_seconds{namespace="n", name="db-hourly"}', values: '0x60'}
   - {series: 'quorate_backup_verified_timestamp_seconds{namespace="n", name="db-hourly"}', values: '60x60'}
   - {series: 'quorate_leader{}', values: '1x60'}

@@ -15,6 +15,7 @@ pub mod control_plane;
 pub mod disruption;
 pub mod history;
 pub mod kubernetes;
+pub mod many_backups;
 pub mod pods;
 pub mod size;
 pub mod volumes;
@@ -35,7 +36,7 @@ pub struct Options {
     /// Few requests, 1 and 100 clients, one round; only the small size of `calls`
     #[arg(long)]
     pub quick: bool,
-    /// Only workloads whose name contains this. `apiserver` (a real one), `calls` (every other call and tool), `tenant` (a small control plane at rest), `kubernetes`, `volumes` and `endurance` (on models of cloud volumes; need root), `disruption` (failed and removed members), `operations` (by the operator), `overhead` (of statistics and the audit log), `backup` (needs zstd) and `continuous` (backup) select those parts
+    /// Only workloads whose name contains this. `apiserver` (a real one), `calls` (every other call and tool), `tenant` (a small control plane at rest), `kubernetes`, `volumes` and `endurance` (on models of cloud volumes; need root), `disruption` (failed and removed members), `operations` (by the operator), `overhead` (of statistics and the audit log), `backup` (needs zstd), `continuous` (backup) and `many-backups` (needs versitygw) select those parts
     #[arg(long)]
     pub only: Option<String>,
     /// Comma-separated numbers of clients [default: 1,100,1000]
@@ -59,7 +60,7 @@ pub struct Options {
     /// Measure working sets in control groups; `apiserver` also finds the smallest memory limit (needs root)
     #[arg(long)]
     pub memory: bool,
-    /// Directory of the Kubernetes programs, for `apiserver` and `tenant`
+    /// Directory of the Kubernetes programs, for `apiserver`, `tenant` and `many-backups`
     #[arg(long, env = "QUORATE_KUBE_BIN_DIR")]
     pub kube_bin_dir: Option<std::path::PathBuf>,
     /// Another build of our server, which `volumes` measures too
@@ -68,7 +69,7 @@ pub struct Options {
     /// Cases or servers that `volumes` leaves out, by their names in its table
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     pub skip: Vec<String>,
-    /// Cases of `calls` whose names contain one of these texts, such as `keys:,Hash` [default: all]
+    /// Cases of `calls` whose names contain one of these texts, such as `keys:,Hash`; for `many-backups`, sizes such as `store:10,40x28800` (clusters x backups) [default: all]
     #[arg(long, value_delimiter = ',', value_name = "TEXTS")]
     pub cases: Vec<String>,
     /// Print a table, or a JSON document; checks then go to standard error

@@ -221,6 +221,7 @@ async fn benchmarks(programs: &Programs, options: &bench::Options) -> anyhow::Re
         Some("operations") => bench::disruption::operator(programs, options).await,
         Some("overhead") => bench::kubernetes::overhead(programs, options).await,
         Some("backup") => bench::backup::suite(programs, options.rounds, options.quick).await,
+        Some("many-backups") => bench::many_backups::suite(programs, options).await,
         Some("continuous") => bench::history::suite(programs, options.rounds).await,
         None if !options.quick && options.output == bench::Output::Table => {
             Ok(bench::control_plane::api_server(programs, options).await?

@@ -71,6 +71,8 @@ pub trait Backend: Send + Sync {
     }
     /// The backups and policies of a cluster.
     async fn backups(&self, cluster: &KnownCluster) -> anyhow::Result<Vec<EtcdBackup>>;
+    /// One of them, without reading the others.
+    async fn backup(&self, cluster: &KnownCluster, name: &str) -> anyhow::Result<Option<EtcdBackup>>;
     /// The backups that `status` lists apart, because their cluster runs elsewhere.
     fn standalone_backups(&self) -> anyhow::Result<Vec<EtcdBackup>>;
     /// The recent events, the newest last.

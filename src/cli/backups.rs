@@ -20,6 +20,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
+/// The table shows this many of the snapshots and windows of a branch that has many.
+const NEWEST: usize = 5;
+
 #[derive(Debug, Clone, clap::Args)]
 pub struct Options {
     /// s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://ACCOUNT/CONTAINER/PREFIX, a path,
@@ -90,7 +93,7 @@ pub(super) async fn run(options: &Options) -> anyhow::Result<()> {
     source::detect_prefix(&options.location, &mut written, &mut location).await;
     let Listing {
         contents, incomplete, ..
-    } = Listing::read(&location.with_hidden(), None).await?;
+    } = Listing::read(&location.with_hidden()).await?;
 
     if !options.keys.paths.is_empty() {
         warn_of_missing_keys(&contents);
@@ -139,7 +142,7 @@ pub(super) async fn run(options: &Options) -> anyhow::Result<()> {
         if contents.keys.is_empty() {
             format!("{} holds nothing\n", location.store.uri(&location.below()))
         } else {
-            text(&listed)
+            text(&listed, options.output)
         }
     })
 }
@@ -256,7 +259,29 @@ fn list(
     }
 }
 
-fn text(listed: &Listed) -> String {
+/// The end of a long list, unless the user wants all of it.
+fn newest<T>(all: &[T], output: Format) -> &[T] {
+    if output == Format::Table && all.len() > 2 * NEWEST {
+        &all[all.len() - NEWEST..]
+    } else {
+        all
+    }
+}
+
+fn describe_earlier(snapshots: &[ListedSnapshot]) -> Option<String> {
+    let (first, last) = (snapshots.first()?, snapshots.last()?);
+    let missing = snapshots.iter().filter(|snapshot| snapshot.missing).count();
+    let missing = (missing > 0).then(|| format!(", {missing} MISSING from the store"));
+    Some(format!(
+        "    {} earlier snapshots, {:.0} to {:.0}{}; -o wide lists all",
+        snapshots.len(),
+        first.taken_at,
+        last.taken_at,
+        missing.unwrap_or_default()
+    ))
+}
+
+fn text(listed: &Listed, output: Format) -> String {
     let mut lines = Vec::new();
     for lineage in &listed.lineages {
         let latest = lineage.latest_revision.map(|revision| format!("revision {revision}"));
@@ -271,7 +296,15 @@ fn text(listed: &Listed) -> String {
             let parent = parent.map(|(id, revision)| format!(", restored from revision {revision} of {id}"));
             let (id, size) = (branch.cluster_id, bytes(branch.size_bytes));
             lines.push(format!("  cluster id {id}, {size}{}", parent.unwrap_or_default()));
-            lines.extend(branch.windows.iter().map(|window| {
+            let windows = newest(&branch.windows, output);
+            if let [first, ..] = &branch.windows[..branch.windows.len() - windows.len()] {
+                let count = branch.windows.len() - windows.len();
+                lines.push(format!(
+                    "    {count} earlier windows, from {}; -o wide lists all",
+                    first.from
+                ));
+            }
+            lines.extend(windows.iter().map(|window| {
                 let revisions = format!("revisions {} to {}", window.first_revision, window.last_revision);
                 if window.revisions_only {
                     format!("    restorable: {revisions}")
@@ -279,7 +312,11 @@ fn text(listed: &Listed) -> String {
                     format!("    restorable: {} to {} ({revisions})", window.from, window.to)
                 }
             }));
-            lines.extend(branch.snapshots.iter().map(|snapshot| {
+            let snapshots = newest(&branch.snapshots, output);
+            lines.extend(describe_earlier(
+                &branch.snapshots[..branch.snapshots.len() - snapshots.len()],
+            ));
+            lines.extend(snapshots.iter().map(|snapshot| {
                 format!(
                     "    snapshot {}: revision {}, {:.0}, {}{}{}{}",
                     snapshot.key,

@@ -53,7 +53,7 @@ pub struct SharedOptions {
 pub enum Format {
     #[default]
     Table,
-    /// A table with complete messages
+    /// A table with complete messages and all backups
     Wide,
     Json,
     Yaml,

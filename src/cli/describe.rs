@@ -1,5 +1,6 @@
 //! Descriptions that the command line and the status page share.
 
+pub mod backups;
 pub mod conditions;
 pub mod outage;
 pub mod windows;

@@ -6,7 +6,7 @@
 //! workers   one worker per object                       guard       rejects writes without the lease
 //! turns     limits routine reconciliations              watchdog    detects stuck tasks
 //! clusters  reconciles an EtcdCluster                   backups     reconciles an EtcdBackup
-//! metrics, http   /metrics, /healthz, /readyz
+//! metrics, http   /metrics, /healthz, /readyz           stored      checks and removes the backups of a directory
 //! ```
 //! Invariants:
 //! 1. Nothing is written without the lease (see [`guard`]).
@@ -22,13 +22,15 @@ pub mod http;
 pub mod leadership;
 pub mod lease;
 pub mod metrics;
+mod stored;
 mod triggers;
 pub mod turns;
 pub mod watchdog;
 pub mod watches;
 pub mod workers;
 
-use crate::api::{EtcdBackup, EtcdCluster};
+use crate::api::EtcdCluster;
+use crate::api::summary::Entry;
 use crate::operator::runtime::kubernetes::api_client::cache::{Cache, Key};
 use crate::operator::runtime::kubernetes::api_client::watched::Watched;
 use crate::operator::runtime::kubernetes::publish::events::Recorder;
@@ -134,7 +136,7 @@ pub struct Context {
     pub turns: Turns,
     pub runtime: kubernetes::Shared,
     pub clusters: Cache<EtcdCluster>,
-    pub backups: Cache<EtcdBackup>,
+    pub backups: Cache<Entry>,
     pub backup_workers: backups::Shared,
     pub metrics: Arc<Metrics>,
     /// The pause of a healthy cluster.
@@ -185,7 +187,7 @@ impl Context {
             turns,
             runtime,
             clusters,
-            backups: Cache::indexed(kubernetes::backups::cluster_name),
+            backups: kubernetes::backups::cache(),
             backup_workers: backups::Shared::new(options.max_concurrent_backups),
             metrics,
             resync: Duration::from_secs(options.resync_seconds),
@@ -292,7 +294,7 @@ pub async fn run_in(
         Arc::clone(&metrics),
         context.watchdog.clone(),
     );
-    triggers::watch(&mut watches, &context, &controllers.clusters, &controllers.backups);
+    triggers::watch(&mut watches, &context, &controllers);
     let _server = serve(&options, &context, watches.problems(), &dedicated).await?;
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
@@ -359,6 +361,7 @@ async fn lead(
         Err(lost) => {
             controllers.clusters.abort();
             controllers.backups.abort();
+            controllers.stored.abort();
             bail!("{lost}: aborted all work")
         }
     }
@@ -367,24 +370,28 @@ async fn lead(
 struct Controllers {
     clusters: Workers,
     backups: Workers,
+    stored: Workers,
     context: Arc<Context>,
 }
 
 impl Controllers {
     fn new(context: &Arc<Context>, stop: watch::Receiver<bool>) -> Controllers {
-        let (for_clusters, for_backups) = (Arc::clone(context), Arc::clone(context));
+        let [for_clusters, for_backups, for_stored] = [context; 3].map(Arc::clone);
         Controllers {
             clusters: Workers::new("EtcdCluster", stop.clone(), move |key, requeue| {
                 clusters::work(Arc::clone(&for_clusters), key, requeue)
             }),
-            backups: Workers::new("EtcdBackup", stop, move |key, requeue| {
+            backups: Workers::new("EtcdBackup", stop.clone(), move |key, requeue| {
                 backups::work(Arc::clone(&for_backups), key, requeue)
+            }),
+            stored: Workers::new("stored backups", stop, move |key, requeue| {
+                stored::work(Arc::clone(&for_stored), key, requeue)
             }),
             context: Arc::clone(context),
         }
     }
 
-    /// Starts a worker for every object, and repeats that to replace workers that ended.
+    /// Starts a worker for every object that needs one, and repeats that to replace workers that ended.
     async fn run(&self, watches: &Watches) {
         watches.synced().await;
         let handle = self
@@ -407,8 +414,8 @@ impl Controllers {
                     .iter()
                     .map(|object| Key::of(object.as_ref())),
             );
-            self.backups
-                .sweep(self.context.backups.all().iter().map(|object| Key::of(object.as_ref())));
+            self.backups.sweep(backups::candidates(&self.context));
+            self.stored.sweep(self.context.backups.clusters().into_iter());
             clock::sleep(SWEEP_INTERVAL).await;
         }
     }
@@ -427,7 +434,7 @@ impl Controllers {
         // The lease is still renewed, so that they can write.
         let finish = async {
             self.clusters.finish(SHUTDOWN_GRACE).await;
-            self.backups.finish(SHUTDOWN_GRACE).await;
+            tokio::join!(biased; self.backups.finish(SHUTDOWN_GRACE), self.stored.finish(SHUTDOWN_GRACE));
         };
         tokio::select! {
             biased;

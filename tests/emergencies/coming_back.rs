@@ -169,3 +169,23 @@ fn second_rebuild_starts_above_a_first_that_has_stored_nothing() {
     let recovery = quorate::planner::resolver::REVISION_MARGIN;
     assert!(revisions[1] > revisions[0] + recovery, "{revisions:?}");
 }
+
+#[test]
+fn doctor_names_the_backups_from_before_a_rebuild_that_retention_would_have_deleted() {
+    let (store, retention) = (tempfile::tempdir().unwrap(), "retention: {keepLast: 1}");
+    let mut cluster = LocalCluster::start(&manifest(store.path(), REBUILD, retention));
+    for name in ["mine", "policy-202601010000", "policy-202601020000"] {
+        cluster.put(name);
+        cluster.back_up(name);
+    }
+    cluster.lose();
+    cluster.wait_until_running();
+    let (succeeded, output) = cluster.run("doctor --unexpired-backups");
+    assert!(!succeeded && output.contains("no verified one of its own"), "{output}");
+
+    cluster.back_up("own");
+    let uri = format!("file://{}/db/policy-202601010000.db.zst", store.path().display());
+    let listed = cluster.run("doctor --unexpired-backups");
+    assert_eq!(listed, (true, format!("{uri}.manifest.json\n{uri}\n")));
+    cluster.wait_for_output("doctor", "old backups expire: 1 backups");
+}

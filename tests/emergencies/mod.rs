@@ -4,6 +4,7 @@ mod coming_back;
 mod full_database;
 mod lost_quorum;
 mod only_backups;
+mod replaced_key;
 
 use quorate::api::status::{ClusterPhase, EtcdClusterStatus};
 use std::process::Command;

@@ -19,8 +19,8 @@ use quorate::planner::resolver::{self, KnownStore, Question, Reading, Source};
 use quorate::planner::{ClusterId, Timestamp};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 
@@ -84,8 +84,9 @@ fn respond(objects: &Objects, uri: &http::Uri) -> Bytes {
     format!("<ListBucketResult>{page}</ListBucketResult>").into()
 }
 
-/// Serves the objects until the test ends, and counts the requests.
-async fn serve(objects: Objects) -> (StoreLocation, Arc<AtomicUsize>) {
+/// Serves the objects until the test ends, and counts the requests. The first requests for some keys are refused, as
+/// often as `refusals` says.
+async fn serve(objects: Objects, refusals: BTreeMap<String, usize>) -> (StoreLocation, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let bucket = Location {
         endpoint: Some(format!("http://{}", listener.local_addr().unwrap())),
@@ -101,10 +102,16 @@ async fn serve(objects: Objects) -> (StoreLocation, Arc<AtomicUsize>) {
         refuse_node_addresses: false,
     };
     let (objects, requests) = (Arc::new(objects), Arc::new(AtomicUsize::new(0)));
-    let counter = Arc::clone(&requests);
+    let (counter, refusals) = (Arc::clone(&requests), Arc::new(Mutex::new(refusals)));
     let service = hyper::service::service_fn(move |request: Request<hyper::body::Incoming>| {
         counter.fetch_add(1, Ordering::Relaxed);
-        let response = Response::new(Full::new(respond(&objects, request.uri())));
+        let mut response = Response::new(Full::new(respond(&objects, request.uri())));
+        let key = request.uri().path().trim_start_matches("/backups/");
+        if let Some(left @ 1..) = refusals.lock().unwrap().get_mut(key) {
+            *left -= 1;
+            response = Response::new(Full::from("<Error><Code>SlowDown</Code></Error>"));
+            *response.status_mut() = http::StatusCode::SERVICE_UNAVAILABLE;
+        }
         std::future::ready(Ok::<_, Infallible>(response))
     });
     tokio::spawn(async move {
@@ -164,9 +171,9 @@ async fn store_requests_grow_linearly() {
     for (shape, per_branch) in [("one timeline", usize::MAX), ("a restore after every snapshot", 1)] {
         let mut times = Vec::new();
         for count in [1_000, 10_000] {
-            let (location, requests) = serve(objects(count, per_branch)).await;
+            let (location, requests) = serve(objects(count, per_branch), BTreeMap::new()).await;
             let (pages, manifests) = (count / PAGE, count / OBJECTS_PER_SNAPSHOT);
-            let mut listing = Listing::read(&location, None).await.unwrap();
+            let mut listing = Listing::read(&location).await.unwrap();
             assert_eq!(
                 (listing.contents.keys.len(), listing.contents.manifests.len()),
                 (count, manifests)
@@ -182,4 +189,27 @@ async fn store_requests_grow_linearly() {
             times[0], times[1]
         );
     }
+}
+
+#[tokio::test]
+async fn store_that_throttles_is_still_read_completely() {
+    const BACKUPS: usize = 600;
+    let mut objects = objects(BACKUPS * OBJECTS_PER_SNAPSHOT, usize::MAX);
+    objects.retain(|key, _| key.ends_with(SUFFIX));
+    // The client gives up after three attempts.
+    let refusals = objects.keys().take(10).map(|key| (key.clone(), 3)).collect();
+    let (location, requests) = serve(objects, refusals).await;
+
+    let listing = Listing::read(&location).await.unwrap();
+    assert!(listing.incomplete.is_none(), "{:?}", listing.incomplete);
+    assert_eq!(listing.contents.manifests.len(), BACKUPS);
+
+    requests.store(0, Ordering::Relaxed);
+    let mut sample = Listing::beside(&location, &format!("{CLUSTER}/any"));
+    sample.is_sample = true;
+    sample.refresh().await.unwrap();
+    assert_eq!(
+        (requests.load(Ordering::Relaxed), sample.skipped),
+        (1 + 100, BACKUPS - 100)
+    );
 }

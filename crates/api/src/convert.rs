@@ -32,6 +32,7 @@ pub use backup::{
     SCHEDULED_AT_ANNOTATION, SCHEDULED_BY_LABEL, check_backup, child, effective_backup, fingerprint, policy, requested,
     run, short_retention,
 };
+pub(crate) use backup::{created, phase, run_even_if_expired};
 pub(super) use changes::{
     ADOPT_CHANGE_MESSAGE, CREATED_CHANGE_MESSAGE, STARTING_CHANGE_MESSAGE, VERSION_CHANGE_MESSAGE, version_change_rule,
 };

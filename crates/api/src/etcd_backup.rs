@@ -190,6 +190,20 @@ pub struct EtcdBackupSpec {
 
 /// The entry of `status.artifact.store` with the time of the last check.
 pub const CHECKED_AT: &str = "checkedAt";
+/// The entry of `status.artifact.store` with the inputs of the last check: the version of the encryption Secret and,
+/// after a slash, the token that has requested a check.
+pub const CHECKED_FOR: &str = "checkedFor";
+/// The entry of `status.artifact.store` with the time at which this backup was checked together with all others of its
+/// policy and destination.
+pub const ALL_CHECKED_AT: &str = "allCheckedAt";
+/// The entry of `status.artifact.store` with the time at which the check after that one is due.
+pub const NEXT_CHECK_AT: &str = "nextCheckAt";
+/// The entry of `status.artifact.store` with the end of an Object Lock.
+pub const LOCKED_UNTIL: &str = "lockedUntil";
+/// The entry of `status.artifact.store` with the id of the encryption key.
+pub const KEY_ID: &str = "encryptionKeyID";
+/// The `status.message` of an expired backup whose policy is suspended.
+pub const KEPT: &str = "it has expired, and is kept until its policy is resumed";
 /// The entry of `status.artifact.store` that describes the backups of an earlier cluster in the same place.
 pub const PREDECESSOR: &str = "predecessor";
 /// The entry of `status.artifact.store` that lists the members whose hash differed from the snapshot's.
@@ -241,6 +255,38 @@ impl EtcdBackup {
         self.artifact()?.store.get("key").map(String::as_str)
     }
 
+    /// An entry of `status.artifact.store`.
+    pub fn artifact_entry(&self, name: &str) -> Option<&str> {
+        self.artifact()?.store.get(name).map(String::as_str)
+    }
+
+    /// The two parts of [`CHECKED_FOR`].
+    pub fn checked_for(&self) -> (&str, Option<&str>) {
+        let inputs = self.artifact_entry(CHECKED_FOR).unwrap_or_default();
+        (inputs.split_once('/')).map_or((inputs, None), |(version, request)| (version, Some(request)))
+    }
+
+    /// Whether the annotation [`CHECK`] requests a check that has not been made.
+    pub fn awaits_check(&self) -> bool {
+        self.annotation(CHECK).is_some() && self.annotation(CHECK) != self.checked_for().1
+    }
+
+    /// Whether it is being deleted, and its stored object with it.
+    pub fn is_deleted_with_artifact(&self) -> bool {
+        self.metadata.deletion_timestamp.is_some() && self.spec.deletion_policy == DeletionPolicy::Delete
+    }
+
+    /// Whether its stored object is to be deleted, by retention or by a user.
+    pub fn awaits_removal(&self) -> bool {
+        self.annotation(PRUNE).is_some() || self.is_deleted_with_artifact()
+    }
+
+    /// Why an unusable backup cannot be restored, as a condition reason.
+    pub fn defect(&self) -> Option<&str> {
+        let ready = self.condition(crate::status::ConditionType::Ready);
+        (self.phase() == BackupPhase::Unusable).then(|| ready.map_or("", |ready| &ready.reason))
+    }
+
     /// Whether this is a backup or a policy of the named cluster.
     pub fn is_of(&self, cluster: &str) -> bool {
         self.spec.cluster_ref.as_ref().is_some_and(|of| of.name == cluster)
@@ -287,7 +333,7 @@ pub struct Retention {
 }
 
 /// The default of `keepLast` if there is a `maxAge`. It is enough for a year of hourly backups. Each backup is an object
-/// that the operator keeps in memory, and checks daily.
+/// in the API server.
 pub const BACKUPS_MAX: i32 = 10_000;
 
 impl Retention {

@@ -155,6 +155,8 @@ keys! {
     ATTEMPT = "quorate.dev/attempt", Internal Annotation on "Pod";
     /// The hash of the inputs that a job was started with.
     BASIS = "quorate.dev/basis", Internal Annotation on "Pod";
+    /// The pod checks or deletes several of the backups that are stored under this name.
+    BATCH_OF = "quorate.dev/batch-of", Internal Annotation on "Pod";
     /// The pod reads a store for the plugin.
     READER_LABEL = "quorate.dev/reader", Internal Label on "Pod";
     /// The ID of the store survey that the pod runs.

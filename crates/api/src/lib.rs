@@ -27,6 +27,7 @@ mod schema;
 pub mod spelling;
 pub mod status;
 pub mod stored;
+pub mod summary;
 
 pub use etcd_backup::{EtcdBackup, EtcdBackupSpec};
 pub use etcd_cluster::{EtcdCluster, EtcdClusterSpec};

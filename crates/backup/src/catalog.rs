@@ -8,6 +8,7 @@
 //! retention   the snapshots that a policy can rely on, and the segments that have expired
 //! latest      the end of a branch                        thinning    leaves out the segments that others contain
 //! replays     the revisions for which deleted segments are listed
+//! lineage     the snapshots that belong to the past of a cluster
 //! ```
 //! Invariants:
 //! 1. An object that cannot be read costs only the points that need it.
@@ -17,6 +18,7 @@
 mod branches;
 mod inventory;
 mod latest;
+mod lineage;
 mod predecessor;
 mod replays;
 mod retention;
@@ -26,6 +28,7 @@ mod thinning;
 
 pub use branches::{Marker, site_name};
 pub use inventory::{Draft, inventory};
+pub use lineage::LineageSnapshot;
 pub use predecessor::predecessor;
 pub use replays::Replays;
 pub use retention::RecordedCluster;

@@ -1,5 +1,6 @@
 //! The jobs of an `EtcdBackup`, the pods that run them, and the commands that read a store.
 
+pub mod batch;
 pub mod download;
 pub(super) mod idle;
 pub mod mounts;

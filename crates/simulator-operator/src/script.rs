@@ -70,8 +70,9 @@
 //! ```
 //! Claims of storage class `local` are bound to one node, those of class `zonal` to one zone, and those of class `none` never.
 //! N counts members from 1 in the order of their names; `all`, `minority`, `majority`, `leader`, `follower`, `pending` and
-//! `ready-but-one` select members too. The modules `credentials` and `platform` have further commands.
+//! `ready-but-one` select members too. The modules `backups`, `credentials` and `platform` have further commands.
 
+mod backups;
 mod credentials;
 mod platform;
 
@@ -591,6 +592,7 @@ fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), Str
         ["assign-users", range] => state.store.edit(&Key::new("namespaces", "", NAMESPACE), |namespace| {
             namespace["metadata"]["annotations"]["openshift.io/sa.scc.uid-range"] = json!(range);
         }),
+        ["backups", words @ ..] => backups::execute(state, words)?,
         ["secret", words @ ..] => credentials::execute(state, words)?,
         ["unannotate", plural, name, key] => annotate(state, plural, name, key, Value::Null)?,
         ["corrupt-record"] => {

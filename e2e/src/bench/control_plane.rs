@@ -55,7 +55,7 @@ impl Side {
     }
 }
 
-fn kube_program(options: &Options, name: &str) -> anyhow::Result<PathBuf> {
+pub(super) fn kube_program(options: &Options, name: &str) -> anyhow::Result<PathBuf> {
     const REMEDY: &str = "run `e2e/tools/build.sh DIR kube newest`, and set QUORATE_KUBE_BIN_DIR to DIR/bin";
     let path = options.kube_bin_dir.as_ref().context(REMEDY)?.join(name);
     ensure!(path.is_file(), "{} is missing: {REMEDY}", path.display());

@@ -15,7 +15,7 @@ const REVIEWED: &[(&str, &str)] = &[
     ("status", "cluster all-namespaces"),
     ("explain", "cluster"),
     ("plan", "file exit-code"),
-    ("doctor", "cluster kubernetes-cacert failing"),
+    ("doctor", "cluster kubernetes-cacert failing unexpired-backups"),
     ("backup", "cluster like name dry-run | no-wait timeout"),
     (
         "restore",

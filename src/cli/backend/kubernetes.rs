@@ -219,6 +219,11 @@ impl Backend for Kubernetes {
         Ok(all.into_iter().filter(|backup| backup.is_of(&cluster.name)).collect())
     }
 
+    async fn backup(&self, cluster: &KnownCluster, name: &str) -> anyhow::Result<Option<EtcdBackup>> {
+        let found = self.api::<Decoded<EtcdBackup>>(cluster).get_opt(name).await;
+        Ok(found.context("reading the EtcdBackup")?.map(|Decoded(backup)| backup))
+    }
+
     fn standalone_backups(&self) -> anyhow::Result<Vec<EtcdBackup>> {
         Ok(Vec::new())
     }

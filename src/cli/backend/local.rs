@@ -137,6 +137,10 @@ impl Backend for Local {
         Ok(objects)
     }
 
+    async fn backup(&self, cluster: &KnownCluster, name: &str) -> anyhow::Result<Option<EtcdBackup>> {
+        Ok(files::read_json(&backups::file(&self.layout(cluster), name))?)
+    }
+
     fn standalone_backups(&self) -> anyhow::Result<Vec<EtcdBackup>> {
         Ok(backups::objects(&backups::standalone(&self.directory))?)
     }

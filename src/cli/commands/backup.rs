@@ -172,13 +172,8 @@ async fn wait_for(
     let end = Instant::now() + Duration::from_secs(wait.timeout);
     let mut printed = String::new();
     loop {
-        let all = backend.backups(cluster).await?;
-        let object = all.iter().find(|backup| backup.name_any() == name);
-        let status = object
-            .context("the EtcdBackup was deleted")?
-            .status
-            .clone()
-            .unwrap_or_default();
+        let object = backend.backup(cluster, name).await?;
+        let status = object.context("the EtcdBackup was deleted")?.status.unwrap_or_default();
 
         let phase = status.phase.unwrap_or_default();
         let line = match &status.message {

@@ -5,13 +5,14 @@
 //! gather -> Facts -> judge -> findings -> table
 //! ```
 //! Invariants:
-//! 1. It only reads: members, objects and files.
+//! 1. It only reads: members, objects and files. For [`unexpired`] backups it also reads stores, which needs a pod.
 //! 2. [`judge`] is pure: the same facts give the same findings.
 //! 3. A check without data is reported as unseen; it never passes.
 
 mod facts;
 mod gather;
 mod judge;
+mod unexpired;
 
 use super::table::{self, Paint};
 use super::{Format, Selection};
@@ -30,6 +31,9 @@ pub struct Options {
     /// Show only the checks that do not pass
     #[arg(long)]
     pub failing: bool,
+    /// Instead of the checks, list the objects of the old backups that no policy expires
+    #[arg(long, conflicts_with_all = ["failing", "kubernetes_cacert", "endpoints"])]
+    pub unexpired_backups: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -80,6 +84,14 @@ struct Report<'a> {
 
 /// Prints the findings. Returns whether no check failed.
 pub(super) async fn run(selection: &Selection, options: &Options, output: Format) -> anyhow::Result<bool> {
+    if options.unexpired_backups {
+        let backend = selection.backend().await?;
+        let known = backend.one(options.cluster.as_deref()).await?;
+        let found = unexpired::find(&*backend, &known, &backend.backups(&known).await?, None).await?;
+        table::print(&found, output, |_| unexpired::text(&found))?;
+        return Ok(true);
+    }
+
     let facts = gather::gather(selection, options).await?;
     let mut findings = judge::judge(&facts);
     let count = |verdict| findings.iter().filter(|finding| finding.verdict == verdict).count();

@@ -238,7 +238,10 @@ fn choices(objects: &[EtcdBackup], backups: Vec<String>, total: usize) -> String
     let unlisted = total - backups.len();
     let mut lines = Vec::from_iter(backups.iter().map(|backup| format!("--backup {backup}")));
     if unlisted > 0 {
-        lines.push(format!("--backup NAME, with one of {unlisted} older backups"));
+        let range = describe::backups::range(objects);
+        lines.push(format!(
+            "--backup NAME, with one of {unlisted} older backups, which `status -o wide` lists ({range})"
+        ));
     }
     for policy in objects.iter().filter(|object| object.spec.continuous.is_some()) {
         let windows = describe::windows::lines(policy, SystemEnvironment.timestamp());

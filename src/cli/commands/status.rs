@@ -11,7 +11,7 @@ use crate::api::status::{ClusterPhase, EtcdClusterStatus, HealthStatus, MemberSt
 use crate::cli::backend::evidence::{Doubt, Evidence};
 use crate::cli::backend::{Backend, Processes};
 use crate::cli::describe::conditions::{effective_quota, problem, problems};
-use crate::cli::describe::{age, to_the_second, windows};
+use crate::cli::describe::{self, age, to_the_second, windows};
 use crate::planner::Timestamp;
 use crate::system::environment::timestamp_of;
 use crate::system::environment::{Environment, SystemEnvironment};
@@ -276,15 +276,22 @@ fn text(cluster: &ClusterOutput, now: i64, output: Format, colors: bool) -> Stri
     text + &problem_lines(status, output)
 }
 
-fn backups_text(backups: &[EtcdBackup], output: Format, colors: bool) -> String {
+fn backups_text(all: &[EtcdBackup], output: Format, colors: bool) -> String {
+    let backups = match output {
+        Format::Table => describe::backups::selection(all),
+        Format::Wide | Format::Json | Format::Yaml => all.iter().collect(),
+    };
     let mut text = String::new();
     if !backups.is_empty() {
-        let rows: Vec<[Cell; 6]> = backups.iter().map(backup_row).collect();
+        let rows: Vec<[Cell; 6]> = backups.iter().copied().map(backup_row).collect();
         text.push_str(&indented(&table::table(
             ["BACKUP", "PHASE", "REVISION", "SIZE", "VERIFIED", "LOCATION"],
             &rows,
             colors,
         )));
+    }
+    if backups.len() < all.len() {
+        let _ = writeln!(text, "  {}; -o wide lists all", describe::backups::range(all));
     }
     for policy in backups.iter().filter(|policy| policy.spec.continuous.is_some()) {
         let lines = windows::lines(policy, timestamp_of(SystemTime::now()));

@@ -174,7 +174,7 @@ pub struct PrefixData {
     history_bytes: u64,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupData {
     name: String,
@@ -499,11 +499,20 @@ pub fn usage(usage: &Usage, measured: Timestamp) -> UsageData {
     }
 }
 
-/// Policies first, then the newest backups.
+/// Policies first, then the newest backups, and a row that stands for the others.
 pub fn backups(backups: &[EtcdBackup], now: Timestamp) -> Vec<BackupData> {
     let mut rows: Vec<(bool, BackupData)> = backups.iter().map(|object| backup(object, now)).collect();
     rows.sort_by(|(a_policy, a), (b_policy, b)| b_policy.cmp(a_policy).then(b.at.cmp(&a.at)));
-    rows.into_iter().map(|(_, row)| row).take(BACKUPS_MAX).collect()
+    let others = (rows.len() > BACKUPS_MAX).then(|| BackupData {
+        name: format!("{} more", rows.len() - BACKUPS_MAX),
+        message: Some(format!(
+            "{}. The command status -o wide lists all.",
+            crate::cli::describe::backups::range(backups)
+        )),
+        ..BackupData::default()
+    });
+    let newest = rows.into_iter().map(|(_, row)| row).take(BACKUPS_MAX);
+    newest.chain(others).collect()
 }
 
 /// Whether it is a policy, and its row.

@@ -1,8 +1,8 @@
 //! The worker of an `EtcdBackup`: it decides when the object is reconciled. [`queue`] spreads out and limits scheduled
 //! backups.
 //!
-//! A policy is an `EtcdBackup` with a schedule. A check is a job that tests whether a stored backup can still be
-//! restored.
+//! A policy is an `EtcdBackup` with a schedule. A check is a job that tests on request whether a stored backup can
+//! still be restored. A finished backup has no worker, unless it has such a request or a pod.
 //!
 //! Invariant: between reconciliations, only a pod that is starting or running holds a slot in the queue or a permit for
 //! checks.
@@ -13,14 +13,14 @@ use super::Context;
 use super::workers::{Queued, Requeue, WakeReason, Work};
 use crate::api::etcd_backup::BackupPhase;
 use crate::api::schedule::Schedule;
-use crate::api::{EtcdBackup, convert};
+use crate::api::summary::{BackupView, Entry};
+use crate::api::{EtcdBackup, convert, decode};
 use crate::operator::reconciler::backups::lifecycle::{self, Next};
 use crate::operator::reconciler::backups::{self, BackupRuntime, Obstacle, Purpose, REQUEUE_WAITING, RESYNC};
 use crate::operator::reconciler::runtime::Error;
 use crate::operator::runtime::kubernetes;
 use crate::operator::runtime::kubernetes::api_client::cache::Key;
-use crate::operator::runtime::kubernetes::backups::{Activity, KEY_INTERVAL, KubernetesBackups, cluster_of};
-use crate::planner::Timestamp;
+use crate::operator::runtime::kubernetes::backups::{Activity, KEY_INTERVAL, KubernetesBackups, batches, cluster_of};
 use crate::system::backoff::Backoff;
 use crate::system::clock;
 use queue::{Queue, Slot};
@@ -31,11 +31,11 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 /// A backup that has been queued for this long reports it in its status.
 const QUEUED_REPORT_DELAY: Duration = Duration::from_secs(10);
 /// A rejection may differ each time, and each new status wakes the worker. This pause prevents a hot loop.
-const REJECTED_PAUSE: Duration = Duration::from_secs(5);
+pub(super) const REJECTED_PAUSE: Duration = Duration::from_secs(5);
 /// Conflicts are common and end with a retry, so only this many failures in a row are reported in the object.
-const REPORTED_FAILURES: u32 = 3;
+pub(super) const REPORTED_FAILURES: u32 = 3;
 /// The first pause after a failure, and the longest.
-const RETRY_BACKOFF: Backoff = Backoff {
+pub(super) const RETRY_BACKOFF: Backoff = Backoff {
     min: Duration::from_secs(1),
     max: Duration::from_secs(60),
 };
@@ -44,7 +44,7 @@ const RETRY_BACKOFF: Backoff = Backoff {
 #[derive(Debug)]
 pub struct Shared {
     queue: Queue,
-    /// Limits the pods that check stored backups: after a restart or a change of a Secret, all may be due at once.
+    /// Limits the pods of requested checks: one command can request them for all backups.
     checks: Semaphore,
     memory: kubernetes::backups::Memory,
 }
@@ -59,20 +59,35 @@ impl Shared {
     }
 }
 
-/// The worker of a backup or policy, if it needs one.
-pub fn work(context: Arc<Context>, key: Key, requeue: Requeue) -> Option<Work> {
-    let object = context.backups.get(&key)?;
-    let now = context.runtime.environment.timestamp();
-    let is_done = lifecycle::decide(&object, None, "", now) == Next::Done && !may_have_pod(&object, now);
-    let is_running = matches!(object.phase(), BackupPhase::Running | BackupPhase::Verifying);
-    let slot = is_running.then(|| context.backup_workers.queue.occupy());
-    (!is_done).then(|| Box::pin(run_worker(context, key, requeue, slot)) as Work)
+/// The objects that may need a worker.
+pub fn candidates(context: &Context) -> impl Iterator<Item = Key> {
+    let is_candidate = |entry: &Entry| entry.summary().is_none_or(|stored| stored.rare().has_request);
+    let entries = context.backups.filter(None, is_candidate).into_iter();
+    let keys = entries.map(|entry| Key::new(entry.namespace(), entry.backup_name()));
+    keys.chain(context.runtime.watched.pods.owners())
 }
 
-/// Whether a job has ended recently, so that its pod may be left.
-fn may_have_pod(object: &EtcdBackup, now: Timestamp) -> bool {
-    let ended = convert::run(object).and_then(|run| run.checked.max(run.completed));
-    ended.is_none_or(|ended| now.since(ended) < Duration::from_secs(600))
+/// The worker of a backup or policy, if it needs one.
+pub fn work(context: Arc<Context>, key: Key, requeue: Requeue) -> Option<Work> {
+    let entry = context
+        .backups
+        .get(&key)
+        .filter(|entry| has_work(&context, &key, entry))?;
+    let is_running = matches!(entry.phase(), BackupPhase::Running | BackupPhase::Verifying);
+    let slot = is_running.then(|| context.backup_workers.queue.occupy());
+    Some(Box::pin(run_worker(context, key, requeue, slot)))
+}
+
+fn has_work(context: &Context, key: &Key, entry: &Entry) -> bool {
+    let now = context.runtime.environment.timestamp();
+    let is_unfinished = match entry {
+        Entry::Stored(summary) => summary.rare().has_request,
+        // The worker of a stored backup that cannot be decoded reports that.
+        Entry::Whole(object) if object.artifact().is_some() && !decode::errors(object.as_ref()).is_empty() => true,
+        Entry::Whole(object) => lifecycle::decide(object, None, "", now) != Next::Done,
+    };
+    let pods = context.runtime.watched.pods.of_owner(key);
+    is_unfinished || pods.iter().any(|pod| batches::directory_of(pod).is_none())
 }
 
 /// Reconciles one object in a loop, until it is gone, nothing is left to do, or the operator shuts down. `slot` is set
@@ -83,17 +98,24 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue, mut s
     loop {
         let pass = Box::new(Pass::new(&context, &key, &count_attempt));
         // Only scheduled backups queue. Others are exempt, because a user, a deletion or a restore is waiting for them.
-        let must_wait = || slot.is_none() && (context.backups.get(&key)).is_some_and(|cached| pass.must_queue(&cached));
-        // Boxed, so that the workers of thousands of completed backups do not hold the memory of these futures.
+        let must_wait = || slot.is_none() && context.backups.get(&key).is_some_and(|cached| pass.must_queue(&cached));
+        // Boxed, so that waiting workers do not hold the memory of these futures.
         match requeue.queue(Box::pin(pass.enter_queue()), must_wait).await {
             Queued::Admitted(admitted) => slot = Some(admitted),
             Queued::Exempt => {}
             Queued::Shutdown => return,
         }
 
-        let Some(cached) = context.backups.get(&key) else {
-            return;
+        let cached = match context.backups.get(&key).as_deref() {
+            Some(Entry::Whole(object)) => Some(Arc::clone(object)),
+            // After a failure, the next sweep starts another worker.
+            Some(entry) if has_work(&context, &key, entry) => {
+                let live = Box::pin(pass.runtime.read_object(&key.name)).await;
+                live.ok().flatten().map(Arc::new)
+            }
+            Some(_) | None => None,
         };
+        let Some(cached) = cached else { return };
         let result = Box::pin(pass.reconcile(&cached, &mut permit)).await;
 
         // `activity` is `None` if this pass has learned nothing about the pod. If an error is the reason, a job that
@@ -149,13 +171,29 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue, mut s
     }
 }
 
-/// Whether another release of the operator manages the cluster, and so its backups too.
-fn is_managed_elsewhere(context: &Context, backup: &EtcdBackup) -> bool {
-    let Some(key) = cluster_of(backup) else {
-        return false;
-    };
+/// Whether another release of the operator manages a cluster, and so its backups too.
+pub(super) fn is_managed_elsewhere(context: &Context, cluster: &Key) -> bool {
     let elsewhere = &context.runtime.managed_elsewhere;
-    elsewhere.contains(&key.namespace, &key.name) && context.clusters.get(&key).is_some()
+    elsewhere.contains(&cluster.namespace, &cluster.name) && context.clusters.get(cluster).is_some()
+}
+
+pub(super) fn runtime<'a>(
+    context: &'a Context,
+    key: &'a Key,
+    count_attempt: &'a (dyn Fn(&str) + Sync),
+) -> KubernetesBackups<'a> {
+    let for_runtime = kubernetes::backups::Context {
+        client: &context.clients.backups,
+        settings: &context.runtime.settings,
+        environment: context.runtime.environment.as_ref(),
+        events: &context.runtime.events,
+        watched: &context.runtime.watched,
+        clusters: &context.clusters,
+        backups: &context.backups,
+        memory: &context.backup_workers.memory,
+        count_attempt,
+    };
+    KubernetesBackups::new(for_runtime, key)
 }
 
 /// One pass of a worker's loop.
@@ -167,18 +205,7 @@ struct Pass<'a> {
 
 impl<'a> Pass<'a> {
     fn new(context: &'a Context, key: &'a Key, count_attempt: &'a (dyn Fn(&str) + Sync)) -> Pass<'a> {
-        let for_runtime = kubernetes::backups::Context {
-            client: &context.clients.backups,
-            settings: &context.runtime.settings,
-            environment: context.runtime.environment.as_ref(),
-            events: &context.runtime.events,
-            watched: &context.runtime.watched,
-            clusters: &context.clusters,
-            backups: &context.backups,
-            memory: &context.backup_workers.memory,
-            count_attempt,
-        };
-        let runtime = KubernetesBackups::new(for_runtime, key);
+        let runtime = runtime(context, key, count_attempt);
         Pass { context, key, runtime }
     }
 
@@ -192,7 +219,8 @@ impl<'a> Pass<'a> {
 
     /// Whether a backup is ready to start, and was created for a tick of its policy. Others do not wait: a user, a
     /// deletion or a restore is waiting for them.
-    fn must_queue(&self, cached: &EtcdBackup) -> bool {
+    fn must_queue(&self, entry: &Entry) -> bool {
+        let Some(cached) = entry.whole() else { return false };
         let is_scheduled = || {
             let policy = self.runtime.policy(cached)?;
             let schedule = Schedule::parse(policy.spec.schedule.as_deref()?, policy.spec.time_zone.as_deref()).ok()?;
@@ -202,7 +230,11 @@ impl<'a> Pass<'a> {
         self.is_due(cached)
             && is_scheduled() == Some(true)
             && self.runtime.origin(cached).is_ok()
-            && !is_managed_elsewhere(self.context, cached)
+            && !self.is_managed_elsewhere(cached)
+    }
+
+    fn is_managed_elsewhere(&self, cached: &EtcdBackup) -> bool {
+        cluster_of(cached).is_some_and(|cluster| is_managed_elsewhere(self.context, &cluster))
     }
 
     async fn enter_queue(&self) -> Slot {
@@ -213,7 +245,8 @@ impl<'a> Pass<'a> {
                 (queue.limit > 0).then(|| format!(": at most {} run at once (--max-concurrent-backups)", queue.limit));
             let why = format!("waiting for other backups{}", limit.unwrap_or_default());
             if let Some(cached) = self.context.backups.get(self.key)
-                && let Err(error) = backups::report_queued(&self.runtime, &cached, &why).await
+                && let Some(cached) = cached.whole()
+                && let Err(error) = backups::report_queued(&self.runtime, cached, &why).await
             {
                 tracing::debug!(backup = self.key.name, %error, "cannot report that the backup is queued");
             }
@@ -242,7 +275,7 @@ impl<'a> Pass<'a> {
     ) -> Result<Option<Duration>, Error> {
         // The object is left alone if another operator manages its cluster, if undecodable fields could cause a stored
         // backup to be deleted or taken again, or if its status already reports that no member is healthy.
-        if is_managed_elsewhere(self.context, cached)
+        if self.is_managed_elsewhere(cached)
             || self.runtime.skips_undecodable(cached).await
             || self.waits_for_member(cached)
         {
@@ -264,19 +297,13 @@ impl<'a> Pass<'a> {
         let is_check = matches!(&next, Next::Start(attempt) if attempt.purpose == Purpose::Check);
         let has_check_pod = self.runtime.has_pod(Purpose::Check);
 
-        // Permits limit concurrent checks: after a restart or a change of a Secret, all backups may be due at once.
         if is_check && permit.is_none() {
             *permit = self.context.backup_workers.checks.try_acquire().ok();
         }
-        match next {
-            // An existing pod is supervised even without a permit.
-            _ if has_check_pod => {}
-            _ if is_check && permit.is_none() => return Ok(Some(REQUEUE_WAITING)),
-            // An idle backup needs no API request, unless a recent job may have left a pod to delete.
-            Next::Wait(pause) if !may_have_pod(cached, self.runtime.now()) => return Ok(Some(pause)),
-            _ => {}
+        // An existing pod is supervised even without a permit.
+        if is_check && permit.is_none() && !has_check_pod {
+            return Ok(Some(REQUEUE_WAITING));
         }
-
         self.runtime.reconcile_backup().await
     }
 }

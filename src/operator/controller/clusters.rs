@@ -12,7 +12,8 @@ use super::Context;
 use super::watches::Change;
 use super::workers::{Queued, Requeue, WakeReason, Work};
 use crate::api::events::EventReason;
-use crate::api::{EtcdBackup, EtcdCluster, decode};
+use crate::api::summary::{BackupView, Entry};
+use crate::api::{EtcdCluster, decode};
 use crate::operator::reconciler::pace::Pace;
 use crate::operator::reconciler::runtime::{Event, Runtime};
 use crate::operator::reconciler::{Memory, Outcome, reconcile};
@@ -250,7 +251,7 @@ impl ClusterWorker {
 }
 
 /// The backups of a cluster, and those of the cluster that it is restored from.
-fn backups_of(context: &Context, object: &EtcdCluster) -> Vec<Arc<EtcdBackup>> {
+fn backups_of(context: &Context, object: &EtcdCluster) -> Vec<Arc<Entry>> {
     let key = Key::of(object);
     let restore = object
         .spec
@@ -262,10 +263,16 @@ fn backups_of(context: &Context, object: &EtcdCluster) -> Vec<Arc<EtcdBackup>> {
             .backups
             .get(&Key::new(&key.namespace, &restore.backup_ref.as_ref()?.name))
     });
-    let mut backups = context.backups.of_cluster(&key);
-    if let Some(source) = source.filter(|source| !source.is_of(&key.name)) {
-        match &source.spec.cluster_ref {
-            Some(origin) => backups.extend(context.backups.of_cluster(&Key::new(&key.namespace, &origin.name))),
+    // Backups without a cluster may have a directory of the same name.
+    let of_cluster = |name: &str| {
+        let mut found = context.backups.of_cluster(&Key::new(&key.namespace, name));
+        found.retain(|backup| backup.cluster_name().is_some());
+        found
+    };
+    let mut backups = of_cluster(&key.name);
+    if let Some(source) = source.filter(|source| source.cluster_name() != Some(&key.name)) {
+        match source.cluster_name() {
+            Some(origin) => backups.extend(of_cluster(origin)),
             None => backups.push(source),
         }
     }

@@ -2,16 +2,16 @@
 //!
 //! Invariants:
 //! - Metrics of clusters and backups are computed from their status at scrape time, so none outlives its object.
-//! - The number of label values is bounded: kinds, verbs, reasons, and names of existing objects.
+//! - The number of label values is bounded: kinds, verbs, reasons, and names of existing objects. A completed backup has no series.
 
+use crate::api::EtcdCluster;
 use crate::api::etcd_backup::BackupPhase;
 use crate::api::etcd_backup::Verify;
 use crate::api::schedule::parse_rfc3339;
 use crate::api::status::ConditionType;
 use crate::api::status::{Condition, ConditionStatus};
-use crate::api::{EtcdBackup, EtcdCluster, convert};
+use crate::api::summary::{BackupView, Entry};
 use crate::operator::runtime::kubernetes::api_client::cache::Cache;
-use crate::operator::runtime::kubernetes::backups::policy_of;
 use crate::planner::Timestamp;
 use crate::planner::backup::Phase;
 use kube::ResourceExt;
@@ -136,7 +136,7 @@ impl Metrics {
 #[derive(Clone)]
 pub struct Objects {
     pub clusters: Cache<EtcdCluster>,
-    pub backups: Cache<EtcdBackup>,
+    pub backups: Cache<Entry>,
 }
 
 impl std::fmt::Debug for Objects {
@@ -178,13 +178,9 @@ fn seconds(text: Option<&str>) -> Option<f64> {
 }
 
 /// Identifies backups that replace each other: those of one policy, or of one cluster.
-fn purpose(backup: &EtcdBackup) -> (Option<String>, String) {
-    let of = match (policy_of(backup), &backup.spec.cluster_ref, &backup.spec.endpoints) {
-        (Some(policy), ..) => format!("policy {policy}"),
-        (None, Some(cluster), _) => format!("cluster {}", cluster.name),
-        (None, None, endpoints) => format!("{endpoints:?}"),
-    };
-    (backup.namespace(), of)
+fn purpose(backup: &Entry) -> impl Ord {
+    let source = (backup.cluster_name(), &backup.backup_spec().endpoints);
+    (backup.namespace(), backup.policy_name().ok_or(source))
 }
 
 fn truth(condition: &Condition) -> f64 {
@@ -329,34 +325,28 @@ impl Objects {
 
     /// Encodes the phases, schedules and verification times of backups and of policies, which are `EtcdBackup`s with a
     /// schedule.
-    fn encode_backups(&self, encoder: &mut DescriptorEncoder, all: &[Arc<EtcdBackup>]) -> Result<(), std::fmt::Error> {
+    fn encode_backups(&self, encoder: &mut DescriptorEncoder, all: &[Arc<Entry>]) -> Result<(), std::fmt::Error> {
         // First find the newest verification for each cluster and policy, and the newest completed backups, which hide
         // earlier failures. A backup that has become unusable no longer counts as verified.
-        let mut verified_by_cluster: BTreeMap<(String, String), f64> = BTreeMap::new();
+        let mut verified_by_cluster: BTreeMap<(&str, &str), f64> = BTreeMap::new();
         let mut verified_by_policy = verified_by_cluster.clone();
         let mut completed: BTreeMap<_, Timestamp> = BTreeMap::new();
         for backup in all {
-            let namespace = backup.namespace().unwrap_or_default();
-            let verified = backup.status.as_ref().and_then(|status| status.verified.as_ref());
-            if backup.phase() != BackupPhase::Unusable
-                && let Some(at) = seconds(verified.map(|verified| verified.time.as_str()))
-            {
-                let update = |into: &mut BTreeMap<(String, String), f64>, name: Option<String>| {
+            if let Some(at) = backup.verified().map(|at| at.0 as f64 / 1000.0) {
+                for (into, name) in [
+                    (&mut verified_by_cluster, backup.cluster_name()),
+                    (&mut verified_by_policy, backup.policy_name()),
+                ] {
                     if let Some(name) = name {
-                        let newest = into.entry((namespace.clone(), name)).or_insert(at);
+                        let newest = into.entry((backup.namespace(), name)).or_insert(at);
                         *newest = newest.max(at);
                     }
-                };
-                update(
-                    &mut verified_by_cluster,
-                    backup.spec.cluster_ref.as_ref().map(|of| of.name.clone()),
-                );
-                update(&mut verified_by_policy, policy_of(backup));
+                }
             }
-            if let Some(run) = convert::run(backup).filter(|run| run.phase == Phase::Completed) {
+            if let Some((Phase::Completed, scheduled)) = backup.progress() {
                 // Backups have the same `purpose` if they replace each other: those of one policy, or of one cluster.
-                let newest = completed.entry(purpose(backup)).or_insert(run.scheduled);
-                *newest = (*newest).max(run.scheduled);
+                let newest = completed.entry(purpose(backup)).or_insert(scheduled);
+                *newest = (*newest).max(scheduled);
             }
         }
 
@@ -367,7 +357,8 @@ impl Objects {
         };
         let mut phases = Samples::<3> {
             name: "backup_phase",
-            help: "1 for the current phase of a backup. Failed backups are omitted once a newer one has completed",
+            help: "1 for the current phase of a backup. Completed backups are omitted, and failed ones once a newer \
+                   one has completed",
             samples: Vec::new(),
         };
         let mut next = simple(
@@ -383,23 +374,22 @@ impl Objects {
             "When the newest backup of such a policy was verified; 0 if there is none",
         );
 
-        for backup in all {
-            let [namespace, name] = labels(backup.as_ref());
-            let status = backup.status.clone().unwrap_or_default();
-            let run = convert::run(backup);
-            let superseded = run.is_some_and(|run| {
-                let newer = completed
-                    .get(&purpose(backup))
-                    .is_some_and(|newest| *newest > run.scheduled);
-                run.phase == Phase::Failed && newer
+        for entry in all.iter().filter(|entry| entry.phase() != BackupPhase::Completed) {
+            let namespace = ("namespace", entry.namespace().to_owned());
+            let name = ("name", entry.backup_name().to_owned());
+            let status = entry.whole().and_then(|object| object.status.clone());
+            let superseded = entry.progress().is_some_and(|(phase, scheduled)| {
+                let newest = completed.get(&purpose(entry));
+                phase == Phase::Failed && newest.is_some_and(|newest| *newest > scheduled)
             });
             if !superseded {
-                let phase = status.phase.unwrap_or_default().to_string();
-                phases
-                    .samples
-                    .push(([namespace.clone(), name.clone(), ("phase", phase)], 1.0));
+                let phase = ("phase", entry.phase().to_string());
+                phases.samples.push(([namespace.clone(), name.clone(), phase], 1.0));
             }
 
+            let (Some(backup), Some(status)) = (entry.as_policy(), status) else {
+                continue;
+            };
             if let Some(at) = seconds(status.next_schedule_time.as_deref()) {
                 next.samples.push((labels(backup.as_ref()), at));
             }
@@ -411,7 +401,7 @@ impl Objects {
                 && verifies
             {
                 last.samples.push((labels(backup.as_ref()), at));
-                let found = verified_by_policy.get(&(namespace.1.clone(), name.1.clone()));
+                let found = verified_by_policy.get(&(entry.namespace(), entry.backup_name()));
                 newest_verified
                     .samples
                     .push(([namespace, name], found.copied().unwrap_or(0.0)));
@@ -424,7 +414,7 @@ impl Objects {
         );
         let samples = verified_by_cluster.into_iter();
         verified.samples = samples
-            .map(|((namespace, cluster), at)| ([("namespace", namespace), ("name", cluster)], at))
+            .map(|((namespace, cluster), at)| ([("namespace", namespace.into()), ("name", cluster.into())], at))
             .collect();
 
         phases.encode(encoder)?;
@@ -464,6 +454,7 @@ fn resident_bytes() -> Option<f64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::EtcdBackup;
     use crate::operator::runtime::kubernetes::api_client::cache::Key;
 
     #[test]
@@ -517,7 +508,7 @@ mod tests {
                 name.len()
             );
             let backup: EtcdBackup = serde_yaml::from_str(&yaml).unwrap();
-            backups.put(backup);
+            backups.insert(Key::of(&backup), String::new(), Arc::new(backup.into()));
         };
         let reports = |line: &str| {
             let mut text = String::new();
@@ -539,8 +530,11 @@ mod tests {
             "quorate_backup_verified_timestamp_seconds{namespace=\"n\",name=\"p\"} 0.0"
         ));
         let verified = "verified: {time: '2026-01-01T03:01:00Z', hash: x, revision: 1, keys: 1}";
-        put("p-22", "", &format!("phase: Completed, {verified}"));
-        assert!(!reports(failed));
+        let stored = "artifact: {uri: u, sizeBytes: 1, checksum: c, revision: 1, store: {key: k}}";
+        put("p-22", "", &format!("phase: Completed, {verified}, {stored}"));
+        put("p-333", "", &format!("phase: Unusable, {stored}"));
+        assert!(!reports(failed) && !reports("name=\"p-22\""));
+        assert!(reports("name=\"p-333\",phase=\"Unusable\"} 1.0"));
         assert!(reports(
             "quorate_backup_verified_timestamp_seconds{namespace=\"n\",name=\"p\"} 1767236460.0"
         ));

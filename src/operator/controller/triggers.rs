@@ -2,11 +2,13 @@
 
 use super::watches::{Change, Kind, Watches};
 use super::workers::Workers;
-use super::{Context, clusters};
+use super::{Context, Controllers, clusters};
+use crate::api::summary::{BackupView, Summarizer};
 use crate::operator::runtime::kubernetes::api_client::cache::Key;
-use crate::operator::runtime::kubernetes::api_client::watched::{OWNED, Owner, trim, trim_node, trim_pod};
-use crate::operator::runtime::kubernetes::backups::pod::BACKUP_LABEL;
-use crate::operator::runtime::kubernetes::backups::{cluster_name, policy_of};
+use crate::operator::runtime::kubernetes::api_client::watched::{
+    OWNED, Owner, owning_backup, trim, trim_node, trim_pod,
+};
+use crate::operator::runtime::kubernetes::backups::batches;
 use crate::operator::runtime::kubernetes::names::CLUSTER;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, PersistentVolume, Pod, Secret, Service};
@@ -14,15 +16,16 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::ResourceExt;
 use kube::core::PartialObjectMeta;
+use std::sync::Arc;
 
 /// Starts all watches.
-pub fn watch(watches: &mut Watches, context: &Context, cluster_workers: &Workers, backup_workers: &Workers) {
-    let workers = || (cluster_workers.clone(), backup_workers.clone());
+pub(super) fn watch(watches: &mut Watches, context: &Context, controllers: &Controllers) {
+    let workers = || (controllers.clusters.clone(), controllers.backups.clone());
     let watched = &context.runtime.watched;
 
     let ((cluster_workers, backup_workers), known_backups) = (workers(), context.backups.clone());
     let fleet = context.runtime.fleet.clone();
-    watches.cache(&context.clusters, move |change| {
+    watches.cache(&context.clusters, trim, move |change| {
         if let (Some(deleted), None) = (change.before, change.now) {
             fleet.forget(deleted);
         }
@@ -30,8 +33,12 @@ pub fn watch(watches: &mut Watches, context: &Context, cluster_workers: &Workers
         // Policies depend on their cluster: one may have been created before it, or hold a finalizer until the
         // cluster's last backup is taken. A pending backup can start once a member serves.
         if needs_reconcile || clusters::starts_serving(&change) {
-            for backup in known_backups.of_cluster(change.key) {
-                backup_workers.wake(&Key::of(backup.as_ref()));
+            for backup in known_backups
+                .of_cluster(change.key)
+                .iter()
+                .filter_map(|entry| entry.whole())
+            {
+                backup_workers.wake(&Key::of(backup));
             }
         }
         if needs_reconcile {
@@ -40,20 +47,25 @@ pub fn watch(watches: &mut Watches, context: &Context, cluster_workers: &Workers
     });
 
     let (cluster_workers, backup_workers) = workers();
-    watches.cache(&context.backups, move |change| {
+    let (stored_workers, summarizer) = (controllers.stored.clone(), Arc::new(Summarizer::default()));
+    let keep = move |object| summarizer.entry(trim(object));
+    watches.cache(&context.backups, keep, move |change| {
         if let Some(backup) = change.now.or(change.before) {
-            wake(&cluster_workers, change.key, cluster_name(backup));
+            wake(&cluster_workers, change.key, backup.cluster_name());
             // The status of a policy depends on its backups.
-            wake(&backup_workers, change.key, policy_of(backup).as_ref());
+            wake(&backup_workers, change.key, backup.policy_name());
+            wake(&stored_workers, change.key, Some(backup.directory()));
         }
         backup_workers.wake(change.key);
     });
 
     let (cluster_workers, backup_workers) = workers();
+    let stored_workers = controllers.stored.clone();
     watches.selected(&owned(), &watched.pods, trim_pod, move |change| {
         if let Some(pod) = change.now.or(change.before) {
             wake(&cluster_workers, change.key, pod.labels().get(CLUSTER));
-            wake(&backup_workers, change.key, pod.labels().get(BACKUP_LABEL));
+            wake(&backup_workers, change.key, owning_backup(pod));
+            wake(&stored_workers, change.key, batches::directory_of(pod));
         }
     });
 
@@ -128,8 +140,8 @@ fn watch_versions<K: Kind<Scope = NamespaceResourceScope>>(
 }
 
 /// Wakes the worker of `name` in the namespace of the object that has changed.
-fn wake(workers: &Workers, changed: &Key, name: Option<&String>) {
+fn wake(workers: &Workers, changed: &Key, name: Option<impl AsRef<str>>) {
     if let Some(name) = name {
-        workers.wake(&Key::new(&changed.namespace, name));
+        workers.wake(&Key::new(&changed.namespace, name.as_ref()));
     }
 }

@@ -13,7 +13,6 @@ use super::metrics::Metrics;
 use super::watchdog::Watchdog;
 use crate::api::decode::Decoded;
 use crate::operator::runtime::kubernetes::api_client::cache::{Cache, Key};
-use crate::operator::runtime::kubernetes::api_client::watched::trim;
 use crate::planner::resources::short_hash;
 use crate::system::backoff::Backoff;
 use crate::system::clock;
@@ -23,7 +22,6 @@ use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, Client, Resource, ResourceExt};
 use prometheus_client::metrics::gauge::Gauge;
 use serde::de::DeserializeOwned;
-use std::collections::BTreeSet;
 use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
@@ -35,6 +33,9 @@ use tokio_stream::StreamExt;
 const WATCH_SECONDS: u32 = 60;
 /// Everything is listed again after this long, in case an event was lost.
 const RELIST_INTERVAL: Duration = Duration::from_secs(600);
+/// A long list is expensive, so it is repeated one interval later for each of this many objects, but at least hourly.
+const RELIST_OBJECTS: usize = 10_000;
+const RELIST_INTERVALS_MAX: usize = 6;
 /// Relists of different kinds are spread over this time.
 const RELIST_JITTER: Duration = Duration::from_secs(60);
 /// Longer than the longest pause before a failed watch is retried.
@@ -96,13 +97,18 @@ impl Watches {
         }
     }
 
-    /// Caches all objects of a kind, and reports their changes.
-    pub fn cache<K>(&mut self, cache: &Cache<K>, changed: impl Fn(Change<'_, K>) + Clone + Send + 'static)
-    where
+    /// Caches what `keep` returns for each object of a kind, and reports their changes.
+    pub fn cache<K, V>(
+        &mut self,
+        cache: &Cache<V>,
+        keep: impl Fn(K) -> V + Clone + Send + 'static,
+        changed: impl Fn(Change<'_, V>) + Clone + Send + 'static,
+    ) where
         K: Kind<Scope = NamespaceResourceScope>,
+        V: Send + Sync + 'static,
     {
         for target in self.targets() {
-            self.start(target, watcher::Config::default(), cache, trim, changed.clone());
+            self.start(target, watcher::Config::default(), cache, keep.clone(), changed.clone());
         }
     }
 
@@ -145,7 +151,7 @@ impl Watches {
         target: Target<K>,
         config: watcher::Config,
         cache: &Cache<V>,
-        keep: fn(K) -> V,
+        keep: impl Fn(K) -> V + Send + 'static,
         changed: impl Fn(Change<'_, V>) + Send + 'static,
     ) {
         let watch = Watch {
@@ -153,7 +159,7 @@ impl Watches {
             name: target.name,
             scope: target.scope,
             cache: cache.clone(),
-            keep,
+            keep: Box::new(keep),
             changed,
             metrics: Arc::clone(&self.metrics),
             watchdog: self.watchdog.clone(),
@@ -198,7 +204,7 @@ struct Watch<K, V, F> {
     name: String,
     scope: Option<String>,
     cache: Cache<V>,
-    keep: fn(K) -> V,
+    keep: Box<dyn Fn(K) -> V + Send>,
     changed: F,
     metrics: Arc<Metrics>,
     watchdog: Watchdog,
@@ -218,8 +224,7 @@ impl<K: Kind, V, F: Fn(Change<'_, V>)> Watch<K, V, F> {
 
         loop {
             let mut events = pin!(watcher(api.clone(), config.clone()));
-            // The keys that the current list has returned. Cached objects that it lacks at its end were deleted.
-            let mut seen = BTreeSet::new();
+            let (mut listed, mut intervals) = (0, 0);
             // Each watch derives an offset from its name, so that they do not all relist at once.
             let spread = u64::from_str_radix(&short_hash(&self.name), 16).unwrap_or_default();
             let spread = Duration::from_millis(spread % 60_000).min(RELIST_JITTER);
@@ -228,7 +233,15 @@ impl<K: Kind, V, F: Fn(Change<'_, V>)> Watch<K, V, F> {
             loop {
                 let event = tokio::select! {
                     biased;
-                    () = &mut relist => break,
+                    () = &mut relist => {
+                        intervals += 1;
+                        if intervals > (listed / RELIST_OBJECTS).min(RELIST_INTERVALS_MAX - 1) {
+                            break;
+                        }
+                        handle.ping();
+                        relist.set(clock::sleep(RELIST_INTERVAL));
+                        continue;
+                    }
                     event = events.next() => event,
                     // A resumed watch may have no event to deliver, so a period without errors counts as recovery. If a
                     // list is needed, the cache stays stale until that list is complete.
@@ -246,7 +259,12 @@ impl<K: Kind, V, F: Fn(Change<'_, V>)> Watch<K, V, F> {
                         if failure.take_if(|failure| failure.is_ended_by(&event)).is_some() {
                             self.health.recovered();
                         }
-                        self.take(event, &mut seen);
+                        listed = match event {
+                            Event::Init => 0,
+                            Event::InitApply(_) => listed + 1,
+                            Event::InitDone | Event::Apply(_) | Event::Delete(_) => listed,
+                        };
+                        self.take(event);
                     }
                     Some(Err(error)) => {
                         let next = self.record_failure(&error, failure.as_ref());
@@ -279,23 +297,18 @@ impl<K: Kind, V, F: Fn(Change<'_, V>)> Watch<K, V, F> {
         }
     }
 
-    fn take(&self, event: Event<Decoded<K>>, seen: &mut BTreeSet<Key>) {
+    fn take(&self, event: Event<Decoded<K>>) {
         match event {
-            Event::Init => seen.clear(),
-            Event::InitApply(Decoded(object)) => {
-                seen.insert(Key::of(&object));
-                self.put(object);
-            }
+            Event::Init => self.cache.begin_list(self.scope.as_deref()),
             Event::InitDone => {
                 self.metrics.relisted(&self.kind);
-                for (key, object) in self.cache.retain(self.scope.as_deref(), seen) {
+                for (key, object) in self.cache.end_list(self.scope.as_deref()) {
                     self.report(&key, Some(&object), None);
                 }
                 self.cache.set_synced(true);
-                seen.clear();
                 self.health.listed();
             }
-            Event::Apply(Decoded(object)) => self.put(object),
+            Event::InitApply(Decoded(object)) | Event::Apply(Decoded(object)) => self.put(object),
             Event::Delete(Decoded(object)) => {
                 let key = Key::of(&object);
                 self.cache.remove(&key);
@@ -307,7 +320,7 @@ impl<K: Kind, V, F: Fn(Change<'_, V>)> Watch<K, V, F> {
     fn put(&self, object: K) {
         let (key, version) = (Key::of(&object), object.resource_version().unwrap_or_default());
         // Most objects of a relist are unchanged.
-        if self.cache.version(&key).as_ref() != Some(&version) {
+        if !self.cache.confirm(&key, &version) {
             let object = Arc::new((self.keep)(object));
             let before = self.cache.insert(key.clone(), version, Arc::clone(&object));
             self.report(&key, before.as_deref(), Some(&object));

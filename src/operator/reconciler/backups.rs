@@ -4,11 +4,12 @@
 //! lifecycle   the next action for one backup (pure)      policy   the schedule and the status of a policy
 //! recorder    keeps the recorder of a continuous policy running, and publishes its report
 //! inputs      what a job is told about its cluster        probe    tests a policy's store as a restore would use it
+//! stored      checks and removes stored backups, many with one job
 //! ```
 //! A runtime stores the objects and runs [`Job`]s: as pods, or as tasks.
 //!
-//! A policy is an `EtcdBackup` with a schedule. A backup's jobs take it, check that it can still be restored, or remove
-//! it from its store. An obstacle is a reason why a job cannot start, such as a missing Secret. To protect an object is
+//! A policy is an `EtcdBackup` with a schedule. A backup's own jobs take it, and check on request that it can still be
+//! restored. An obstacle is a reason why a job cannot start, such as a missing Secret. To protect an object is
 //! to add its finalizer, and to release it is to let its deletion complete.
 //!
 //! Invariants:
@@ -20,6 +21,7 @@ pub mod lifecycle;
 mod policy;
 mod probe;
 pub(crate) mod recorder;
+pub mod stored;
 
 use super::runtime::{Error, Event};
 use crate::api::etcd_backup::{BackupPhase, EtcdBackupStatus};
@@ -28,11 +30,13 @@ use crate::api::schedule::rfc3339;
 use crate::api::status::ConditionReason;
 use crate::api::status::ConditionStatus;
 use crate::api::status::ConditionType;
+use crate::api::summary::{Entry, Summary};
 use crate::api::{EtcdBackup, convert, decode};
 use crate::backup::continuous::report::{Known, NoReport, Report};
+use crate::backup::jobs::batch::Batch;
 use crate::backup::jobs::run::Outcome;
-use crate::planner::Timestamp;
 use crate::planner::backup::Request;
+use crate::planner::{ClusterId, Timestamp};
 pub use inputs::JobInputs;
 use lifecycle::Next;
 use std::sync::Arc;
@@ -45,12 +49,14 @@ const REQUEUE_REJECTED: Duration = Duration::from_secs(60);
 /// The longest pause, whatever the schedule: the clock may be adjusted.
 pub const RESYNC: Duration = Duration::from_secs(300);
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Purpose {
     Take,
     /// Check that the stored backup can still be restored.
     Check,
-    /// Delete the artifact.
+    /// Check a [`Batch`] of stored backups. This job runs beside those of the first backup, as does the next.
+    CheckAll,
+    /// Delete the artifacts of a [`Batch`].
     Remove,
     /// Archive every write, for a policy with `continuous`. This job does not end.
     Record,
@@ -82,8 +88,21 @@ pub struct Attempt {
     pub purpose: Purpose,
     /// From 1.
     pub number: i32,
-    /// The version of the encryption Secret and the last request for a check. A change calls for another check.
+    /// The version of the encryption Secret and the last request for a check.
     pub input_hash: String,
+    /// Empty except for [`Purpose::CheckAll`] and [`Purpose::Remove`].
+    pub batch: Arc<Batch>,
+}
+
+impl Attempt {
+    pub fn new(purpose: Purpose, number: i32, input_hash: String) -> Attempt {
+        Attempt {
+            purpose,
+            number,
+            input_hash,
+            batch: Arc::default(),
+        }
+    }
 }
 
 /// A pod or task that carries out an attempt. A backup has at most one, and a policy a recorder and a probe.
@@ -143,6 +162,15 @@ impl Obstacle {
         }
     }
 
+    /// A check or a removal that cannot start counts as a retryable failure. Only a missing encryption key is a defect,
+    /// which means that the stored backup cannot be restored.
+    fn outcome(&self) -> Outcome {
+        Outcome {
+            defect: matches!(self, Obstacle::KeyMissing(_)).then(|| ConditionReason::KeyMissing.to_string()),
+            ..Outcome::failure(self.describe().1, true)
+        }
+    }
+
     fn event(&self) -> Event {
         let reason = match self {
             Obstacle::Invalid(_) => EventReason::Invalid,
@@ -164,7 +192,10 @@ pub trait BackupRuntime: Send + Sync {
     fn now(&self) -> Timestamp;
 
     /// The backups that a policy has created.
-    fn children(&self, policy: &EtcdBackup) -> Vec<Arc<EtcdBackup>>;
+    fn children(&self, policy: &EtcdBackup) -> Vec<Arc<Entry>>;
+
+    /// The current object of a stored backup, not from a cache.
+    fn read(&self, backup: &Summary) -> impl Future<Output = Result<Option<EtcdBackup>, Error>> + Send;
 
     /// What is known of the EtcdCluster that an object refers to.
     fn inputs(&self, object: &EtcdBackup) -> Option<JobInputs>;
@@ -213,6 +244,14 @@ pub trait BackupRuntime: Send + Sync {
         true
     }
 
+    /// The jobs with a batch of the backups in a directory, each with the backup for which it was started.
+    fn batch_jobs(&self, directory: &str) -> impl Future<Output = Result<Vec<(EtcdBackup, Job)>, Error>> + Send;
+
+    /// Whether a job with a batch may start now for this backup, which then counts against the runtime's limit.
+    fn admit_batch(&self, _first: &Summary, _: Purpose) -> bool {
+        true
+    }
+
     /// What prevents a job with this purpose now.
     fn obstacle(
         &self,
@@ -249,8 +288,7 @@ pub async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup) -> Res
 
     let mut status = object.status.clone().unwrap_or_default();
     let key_version = runtime.key_version(object).await?;
-    let kept = lifecycle::keep(object, job.as_ref(), runtime.policy(object).as_deref());
-    match kept.unwrap_or_else(|| lifecycle::decide(object, job.as_ref(), &key_version, now)) {
+    match lifecycle::decide(object, job.as_ref(), &key_version, now) {
         Next::Done => return Ok(None),
         Next::Wait(pause) => return Ok(Some(pause)),
         Next::Protect => runtime.protect(object).await?,
@@ -270,12 +308,6 @@ pub async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup) -> Res
         }
         Next::Record(attempt, outcome) => record(runtime, object, &attempt, &outcome).await?,
         Next::ReportBlocked(purpose, why) => report_blocked(runtime, object, purpose, &why).await?,
-        Next::ReportKept => {
-            // No pod is waited for any more.
-            (status.conditions).retain(|known| known.reason != ConditionReason::PodBlocked);
-            status.message = Some(lifecycle::KEPT.to_owned());
-            publish(runtime, object, status, None).await?;
-        }
         Next::DeleteJob(job) => {
             runtime.delete_job(object, &job).await?;
             // The job was already being deleted. Requeuing at once would spin until it is gone.
@@ -293,8 +325,8 @@ pub async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup) -> Res
 
 /// Starts the job for `attempt`, or reports why it cannot start. Returns the pause until the next reconciliation.
 async fn start(runtime: &impl BackupRuntime, object: &EtcdBackup, attempt: &Attempt) -> Result<Duration, Error> {
-    // Jobs that do not read the cluster, which are checks and removals, use the policy's current credentials and pod
-    // settings. Those in the backup's immutable spec may be gone by now.
+    // A check uses the policy's current credentials and pod settings. Those in the backup's immutable spec may be gone
+    // by now.
     let policy = if attempt.purpose.reads_cluster() {
         None
     } else {
@@ -306,7 +338,7 @@ async fn start(runtime: &impl BackupRuntime, object: &EtcdBackup, attempt: &Atte
         (None, purpose) => {
             if let Admission::Rejected(why) = runtime.start_job(&purpose.view(&current), attempt).await? {
                 report_blocked(runtime, object, purpose, &why).await?;
-                // Many stored backups can be due at once, so checks and removals are retried less often.
+                // Many stored backups can be due at once, so checks are retried less often.
                 return Ok(if purpose == Purpose::Take {
                     REQUEUE_WAITING
                 } else {
@@ -320,31 +352,7 @@ async fn start(runtime: &impl BackupRuntime, object: &EtcdBackup, attempt: &Atte
             report(runtime, object, status, &obstacle).await?;
             return Ok(REQUEUE_WAITING);
         }
-        // No job will ever start, and keeping the finalizer would block the deletion of the namespace.
-        (Some(Obstacle::Terminating), Purpose::Remove) => {
-            let uri = object.artifact().map(|artifact| artifact.uri.as_str());
-            tracing::warn!(
-                uri,
-                "the namespace is being deleted, so the stored backup is not deleted"
-            );
-            runtime.release(object).await?;
-            return Ok(REQUEUE_WAITING);
-        }
-        // A check or a removal that cannot start counts as a retryable failure. Only a missing encryption key is a
-        // defect, which means that the stored backup cannot be restored.
-        (Some(obstacle), _) => {
-            let defect = matches!(obstacle, Obstacle::KeyMissing(_)).then(|| ConditionReason::KeyMissing.to_string());
-            record(
-                runtime,
-                object,
-                attempt,
-                &Outcome {
-                    defect,
-                    ..Outcome::failure(obstacle.describe().1, true)
-                },
-            )
-            .await?;
-        }
+        (Some(obstacle), _) => record(runtime, object, attempt, &obstacle.outcome()).await?,
     }
     Ok(Duration::ZERO)
 }
@@ -379,6 +387,19 @@ async fn record(
         runtime.count(result);
     }
     Ok(())
+}
+
+/// See [`SourceCluster::earlier_search`](crate::backup::jobs::run::SourceCluster::earlier_search). The first backup of
+/// each day searches again, so that the result follows the store.
+pub fn earlier_search(runtime: &impl BackupRuntime, backup: &EtcdBackup, cluster_id: ClusterId) -> Option<String> {
+    let day = |time: Timestamp| time.0 / 86_400_000;
+    let siblings = runtime.children(runtime.policy(backup)?.as_ref());
+    let stored = siblings.iter().filter_map(|sibling| sibling.summary());
+    let newest = stored.max_by_key(|sibling| sibling.completed)?;
+    let is_comparable = day(newest.completed?) == day(runtime.now())
+        && newest.series.cluster_id == Some(cluster_id)
+        && newest.series.spec.destination.is_same_place(&backup.spec.destination);
+    is_comparable.then(|| newest.series.predecessor.clone().unwrap_or_default())
 }
 
 /// Publishes that a backup waits for others, unless its status already reports a problem.
@@ -432,7 +453,7 @@ async fn report_blocked(
 ) -> Result<(), Error> {
     let mut status = object.status.clone().unwrap_or_default();
     let (kind, value) = match purpose {
-        Purpose::Check | Purpose::Probe => (ConditionType::Restorable, ConditionStatus::Unknown),
+        Purpose::Check | Purpose::CheckAll | Purpose::Probe => (ConditionType::Restorable, ConditionStatus::Unknown),
         Purpose::Take | Purpose::Remove | Purpose::Record => (ConditionType::Ready, ConditionStatus::False),
     };
 

@@ -32,7 +32,8 @@ pub mod record;
 mod settings;
 
 use crate::api::events::EventReason;
-use crate::api::{EtcdBackup, EtcdCluster, convert};
+use crate::api::summary::{BackupView, Entry};
+use crate::api::{EtcdCluster, convert};
 use crate::operator::reconciler::access::{self as users, AccessSync};
 use crate::operator::reconciler::certificates::Rotations;
 use crate::operator::reconciler::data_dir::Recovered;
@@ -142,7 +143,7 @@ impl KubernetesRuntime {
     }
 
     /// Sets the latest object and the `EtcdBackup`s that it may use. Call it before each reconciliation.
-    pub fn update(&mut self, object: Arc<EtcdCluster>, backups: Vec<Arc<EtcdBackup>>) -> Result<(), convert::Invalid> {
+    pub fn update(&mut self, object: Arc<EtcdCluster>, backups: Vec<Arc<Entry>>) -> Result<(), convert::Invalid> {
         if let Some(status) = &object.status {
             self.published.seen(status);
         }
@@ -157,7 +158,7 @@ impl KubernetesRuntime {
     pub async fn keep_accepted(
         &mut self,
         object: &EtcdCluster,
-        backups: Vec<Arc<EtcdBackup>>,
+        backups: Vec<Arc<Entry>>,
         why: &str,
     ) -> Result<bool, Failure> {
         self.observer.keep_accepted(object, backups, why).await
@@ -412,12 +413,19 @@ impl Runtime for KubernetesRuntime {
     }
 
     async fn create_backup(&mut self, request: &Request) -> Result<(), Error> {
-        let find = |name: &str| self.observer.backups.iter().find(|backup| backup.name_any() == name);
+        let find = |name: &str| self.observer.backups.iter().find(|backup| backup.backup_name() == name);
         let (Some(policy), None) = (find(&request.policy), find(&request.name)) else {
             return Ok(());
         };
         let is_last = self.observer.render.desired.deleting.is_some();
-        Ok(jobs::backups::create(&self.writer.api(), &self.shared.events, policy, request, is_last).await?)
+        Ok(jobs::backups::create(
+            &self.writer.api(),
+            &self.shared.events,
+            &policy.settings(),
+            request,
+            is_last,
+        )
+        .await?)
     }
 
     async fn run_surveys(&mut self, jobs: &[SurveyJob]) -> Vec<String> {

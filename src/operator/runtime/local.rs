@@ -163,6 +163,7 @@ impl LocalRuntime {
             parent: inputs.parent(),
             undecided: inputs.undecided.clone(),
             settings: None,
+            earlier_search: None,
             endpoints: inputs
                 .voters
                 .iter()

@@ -182,10 +182,10 @@ pub fn short_retention(policy: &EtcdBackup, now: Timestamp) -> Option<String> {
 
 /// Converts a single backup; `None` for a policy, and for a backup that retention is deleting.
 pub fn run(object: &EtcdBackup) -> Option<backup::Run> {
-    if object.spec.schedule.is_some() || object.annotation(PRUNE).is_some() {
-        return None;
-    }
+    (object.spec.schedule.is_none() && object.annotation(PRUNE).is_none()).then(|| run_even_if_expired(object))
+}
 
+pub(crate) fn run_even_if_expired(object: &EtcdBackup) -> backup::Run {
     let status = object.status.clone().unwrap_or_default();
     let entry = |key: &str| object.artifact()?.store.get(key);
     let tick = object
@@ -201,7 +201,7 @@ pub fn run(object: &EtcdBackup) -> Option<backup::Run> {
         .filter(|verified| verified.is_false());
     let dispute = dispute.map(|verified| format!("the members disagree on its data: {}", verified.message));
 
-    Some(backup::Run {
+    backup::Run {
         name: object.name_any(),
         wait: wait(object, &status),
         failures: status.failures.unsigned_abs(),
@@ -211,14 +211,7 @@ pub fn run(object: &EtcdBackup) -> Option<backup::Run> {
         verifies: object.spec.verify != Verify::None,
         policy: object.labels().get(SCHEDULED_BY_LABEL).cloned(),
         scheduled: tick.or(created(object)).unwrap_or_default(),
-        phase: match object.phase() {
-            BackupPhase::Running => backup::Phase::Running,
-            BackupPhase::Verifying => backup::Phase::Verifying,
-            BackupPhase::Completed => backup::Phase::Completed,
-            BackupPhase::Unusable => backup::Phase::Unusable,
-            BackupPhase::Failed => backup::Phase::Failed,
-            BackupPhase::Pending | BackupPhase::Scheduled | BackupPhase::Suspended => backup::Phase::Pending,
-        },
+        phase: phase(object.phase()),
         completed: status.completed_at.as_deref().and_then(parse_rfc3339),
         verified: status.verified.is_some(),
         members_differed: entry(DISPUTED_BY).is_some(),
@@ -235,7 +228,18 @@ pub fn run(object: &EtcdBackup) -> Option<backup::Run> {
         } else {
             dispute
         },
-    })
+    }
+}
+
+pub(crate) fn phase(phase: BackupPhase) -> backup::Phase {
+    match phase {
+        BackupPhase::Running => backup::Phase::Running,
+        BackupPhase::Verifying => backup::Phase::Verifying,
+        BackupPhase::Completed => backup::Phase::Completed,
+        BackupPhase::Unusable => backup::Phase::Unusable,
+        BackupPhase::Failed => backup::Phase::Failed,
+        BackupPhase::Pending | BackupPhase::Scheduled | BackupPhase::Suspended => backup::Phase::Pending,
+    }
 }
 
 /// A pending backup has waited since it was created, or since its last attempt has failed.
@@ -317,7 +321,7 @@ pub fn effective_backup(backup: &EtcdBackup, policy: Option<&EtcdBackup>) -> Etc
     backup
 }
 
-fn created(object: &EtcdBackup) -> Option<Timestamp> {
+pub(crate) fn created(object: &EtcdBackup) -> Option<Timestamp> {
     object
         .metadata
         .creation_timestamp

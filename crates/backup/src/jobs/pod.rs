@@ -6,6 +6,7 @@
 //! 2. Credentials are read from mounted files, or come from the cloud identity of the pod.
 //! 3. The termination message always fits, and is written unless the process is killed.
 
+use super::batch::{self, Batch};
 use super::idle;
 pub use super::run::Outcome;
 use super::run::{self, BackupTools, SourceCluster};
@@ -104,17 +105,20 @@ pub struct BackupArgs {
     /// User that the password belongs to [default: root]
     #[arg(long)]
     pub user: Option<String>,
-    /// Delete the stored backup in the status of the object instead of taking a new one
+    /// What a recent backup has found of an earlier cluster in the same directory; empty for nothing
     #[arg(long)]
-    pub remove: bool,
+    pub earlier_search: Option<String>,
+    /// A part of the encoded list of stored backups to check or delete, instead of taking a new one
+    #[arg(long)]
+    pub batch: Vec<String>,
     /// Check the stored backup in the status of the object instead of taking a new one
-    #[arg(long, conflicts_with = "remove")]
+    #[arg(long, conflicts_with = "batch")]
     pub check: bool,
     /// Test whether a restore can find and read what the policy in the object writes
-    #[arg(long, conflicts_with_all = ["remove", "check", "record"])]
+    #[arg(long, conflicts_with_all = ["batch", "check", "record"])]
     pub probe: bool,
     /// Archive every write for the policy in the object, until the process is stopped
-    #[arg(long, conflicts_with_all = ["remove", "check"])]
+    #[arg(long, conflicts_with_all = ["batch", "check"])]
     pub record: bool,
     /// File for the result
     #[arg(long, default_value = RESULT)]
@@ -210,7 +214,10 @@ pub async fn take(options: &BackupArgs, etcdutl: Etcdutl, server: trial_restore:
     }
     let location = open(&object.spec.destination, &options.mounts);
     let outcome = match source(options, object.metadata.namespace.clone()) {
-        _ if options.remove => run::remove(&object, location).await,
+        _ if !options.batch.is_empty() => match Batch::decode(options.batch.iter().map(String::as_str)) {
+            Some(batch) => batch::run(&object.spec, location, &batch).await,
+            None => Outcome::failure("--batch is not a list of backups", false),
+        },
         _ if options.check => run::check(&object, location).await,
         _ if options.probe => run::probe(&object, location, &options.mounts.spool).await,
         Err(error) => Outcome::failure(&error.to_string(), true),
@@ -335,6 +342,7 @@ fn source(options: &BackupArgs, namespace: Option<String>) -> anyhow::Result<Sou
         parent: options.parent.clone(),
         undecided: options.undecided.clone(),
         settings: options.settings.clone(),
+        earlier_search: options.earlier_search.clone(),
         endpoints: options.endpoints.clone(),
         connections,
     })

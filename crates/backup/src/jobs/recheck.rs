@@ -1,6 +1,6 @@
 //! Checks that a stored backup can still be restored.
 //!
-//! Invariant: a backup that has failed a check passes the next one only if all of it is read.
+//! Invariant: a backup that was damaged or missing passes a later check only if all of it is read.
 
 use crate::Error;
 use crate::objects::fetch;
@@ -12,8 +12,8 @@ use api::status::ConditionType;
 use planner::Timestamp;
 use planner::backup::Fingerprint;
 
-/// Every check reads artifacts up to this size.
-/// Larger ones would cost too much traffic every day, and are read once a week.
+/// Every requested check reads artifacts up to this size. A rollback waits for one, so it reads a larger artifact only
+/// once a week.
 const ALWAYS_READ_BYTES: u64 = 64 << 20;
 const WEEK_SECONDS: u64 = 7 * 24 * 3600;
 
@@ -41,14 +41,18 @@ pub(crate) async fn check(
 ) -> Result<(), Error> {
     let store = &location.store;
     fetch::expected_manifest(store, key, Some(expected)).await?;
-    if let Some(id) = key_id {
-        fetch::must_have_key(location, id, &store.uri(key))?;
-    }
+    must_have_key(location, key, key_id)?;
     if reads_all {
         fetch::read(store, key, Some(&expected.checksum), None).await
     } else {
         fetch::open(store, key).await.map(drop)
     }
+}
+
+pub(crate) fn must_have_key(location: &StoreLocation, key: &str, key_id: Option<&str>) -> Result<(), Error> {
+    key_id.map_or(Ok(()), |id| {
+        fetch::must_have_key(location, id, &location.store.uri(key))
+    })
 }
 
 #[cfg(test)]

@@ -6,7 +6,6 @@
 
 use super::{recheck, store_probe};
 use crate::catalog;
-use crate::objects::fetch;
 use crate::objects::listing::Listing;
 use crate::storage::store;
 use api::etcd_backup::BackupPhase;
@@ -32,6 +31,7 @@ use api::EtcdBackup;
 use api::convert;
 use api::etcd_backup::{self as spec, Artifact, EtcdBackupStatus, VerificationResult};
 use api::status::Condition;
+use planner::backup::Fingerprint;
 use planner::resources::short_hash;
 
 /// The local tools and spool directory.
@@ -64,6 +64,9 @@ pub struct Outcome {
     /// Why the stored backup cannot be restored, see [`Error::defect`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub defect: Option<String>,
+    /// See [`Batch::results`](super::batch::Batch::results).
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub results: String,
 }
 
 impl Outcome {
@@ -86,7 +89,11 @@ impl Outcome {
         failed.then(|| self.status.message.as_deref().unwrap_or_default())
     }
 
-    fn not_opened(error: &store::Error) -> Outcome {
+    pub(super) fn timeout(limit: Duration) -> Outcome {
+        Outcome::failure(&format!("the store did not respond within {}s", limit.as_secs()), true)
+    }
+
+    pub(super) fn not_opened(error: &store::Error) -> Outcome {
         Outcome {
             waits_for_secret: matches!(error, store::Error::Secret { .. }),
             defect: matches!(error, store::Error::Secret { field: KEY_FIELD, .. })
@@ -107,38 +114,15 @@ impl From<Error> for Outcome {
 }
 
 /// Time limit for the deletion of a stored backup, and at least that for its check.
-const STORE_TIMEOUT: Duration = Duration::from_secs(120);
+pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time limit for the listings that delay the completion of a backup.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
 
-async fn in_time(limit: Duration, work: impl Future<Output = Result<(), Error>>) -> Outcome {
+pub(super) async fn in_time(limit: Duration, work: impl Future<Output = Result<(), Error>>) -> Outcome {
     match tokio::time::timeout(limit, work).await {
         Ok(result) => result.err().map(Outcome::from).unwrap_or_default(),
-        Err(_) => Outcome::failure(&format!("the store did not respond within {limit:?}"), true),
+        Err(_) => Outcome::timeout(limit),
     }
-}
-
-/// Deletes the stored backup. Succeeds if it does not exist, or if its key now holds another backup.
-pub async fn remove(object: &EtcdBackup, location: Result<StoreLocation, store::Error>) -> Outcome {
-    let (key, location) = match (object.artifact_key(), location) {
-        (None, _) => return Outcome::default(),
-        (_, Err(error)) => return Outcome::not_opened(&error),
-        (Some(key), Ok(location)) => (key, location),
-    };
-    let store = &location.store;
-    in_time(STORE_TIMEOUT, async {
-        match fetch::expected_manifest(store, key, convert::fingerprint(object).as_ref()).await {
-            // A key that the user has chosen may hold another backup, whose manifest these credentials cannot read.
-            Ok(None) if location.key.is_some() => {
-                store.get(key).await?;
-                fetch::delete(store, key).await
-            }
-            Ok(_) => fetch::delete(store, key).await,
-            Err(Error::Replaced { .. }) => Ok(()),
-            Err(error) => Err(error),
-        }
-    })
-    .await
 }
 
 /// Checks that the stored backup can still be restored.
@@ -148,7 +132,7 @@ pub async fn check(object: &EtcdBackup, location: Result<StoreLocation, store::E
     else {
         return Outcome::failure("the status does not contain the location of the backup", false);
     };
-    let key_id = artifact.store.get("encryptionKeyID").map(String::as_str);
+    let key_id = object.artifact_entry(spec::KEY_ID);
     let reads_all = recheck::must_read_all(object, SystemEnvironment.timestamp());
     // Reading all of it may take as long as the backup did.
     let limit = if reads_all {
@@ -161,13 +145,21 @@ pub async fn check(object: &EtcdBackup, location: Result<StoreLocation, store::E
         Ok(location) => location,
         Err(error) => return Outcome::not_opened(&error),
     };
-    let mut outcome = in_time(
-        limit,
-        recheck::check(&location.with_hidden(), key, &expected, key_id, reads_all),
-    )
-    .await;
+    check_key(&location, key, &expected, key_id, reads_all, limit).await
+}
+
+pub(super) async fn check_key(
+    location: &StoreLocation,
+    key: &str,
+    expected: &Fingerprint,
+    key_id: Option<&str>,
+    reads_all: bool,
+    limit: Duration,
+) -> Outcome {
+    let with_hidden = location.with_hidden();
+    let mut outcome = in_time(limit, recheck::check(&with_hidden, key, expected, key_id, reads_all)).await;
     if outcome.error().is_none() {
-        outcome.status.conditions.extend(listed_condition(&location, key).await);
+        outcome.status.conditions.extend(listed_condition(location, key).await);
     }
     outcome
 }
@@ -301,7 +293,7 @@ pub async fn take(
                 );
                 let (listed, predecessor) = tokio::join!(
                     listed_condition(&job.location, &manifest.artifact),
-                    find_predecessor(&job.location, &manifest),
+                    find_predecessor(&job.location, &manifest, source.earlier_search.as_deref()),
                 );
                 outcome.status.conditions.extend(listed);
                 if let Some((artifact, found)) = outcome.status.artifact.as_mut().zip(predecessor) {
@@ -322,17 +314,22 @@ pub async fn take(
 }
 
 /// Searches the directory of a new backup. The backup is complete,
-/// so a failure is only logged: the condition `Listed` reports it.
-async fn find_predecessor(location: &StoreLocation, backup: &Manifest) -> Option<String> {
+/// so a failure is only logged: the condition `Listed` reports it. `earlier` is [`SourceCluster::earlier_search`].
+async fn find_predecessor(location: &StoreLocation, backup: &Manifest, earlier: Option<&str>) -> Option<String> {
     if location.key.is_some() || backup.cluster_uid.is_none() {
         return None;
     }
-    let listing = tokio::time::timeout(SEARCH_TIMEOUT, Listing::read(location, Some(&backup.artifact))).await;
-    match listing.unwrap_or(Err(Error::Timeout(SEARCH_TIMEOUT))) {
-        Ok(listing) => catalog::predecessor(&listing.contents, backup),
+    let mut listing = Listing::beside(location, &backup.artifact);
+    listing.is_sample = earlier.is_some();
+    let result = tokio::time::timeout(SEARCH_TIMEOUT, listing.refresh()).await;
+    let earlier = earlier.filter(|found| !found.is_empty()).map(str::to_owned);
+    match result.unwrap_or(Err(Error::Timeout(SEARCH_TIMEOUT))) {
+        // A sample does not show the lineages.
+        Ok(()) if listing.skipped > 0 => earlier,
+        Ok(()) => catalog::predecessor(&listing.contents, backup),
         Err(error) => {
             tracing::warn!(%error, "cannot search the store for backups of an earlier cluster");
-            None
+            earlier
         }
     }
 }
@@ -422,7 +419,7 @@ fn artifact(manifest: &Manifest, uri: String) -> Artifact {
             manifest
                 .encryption
                 .as_ref()
-                .map(|e| ("encryptionKeyID".to_owned(), e.key_id.clone())),
+                .map(|e| (spec::KEY_ID.to_owned(), e.key_id.clone())),
         ]
         .into_iter()
         .flatten()

@@ -97,7 +97,10 @@ async fn find_and_read(location: &StoreLocation, key: &str) -> Result<(), ProbeF
     // says nothing about the current backups.
     unless_archived(fetch::read(store, key, Some(&sha256), None).await)?;
 
-    let listing = Listing::read(location, Some(key)).await.map_err(ProbeFailure::Read)?;
+    // A sample shows whether the credentials may read manifests. The surveys report single ones that are unreadable.
+    let mut listing = Listing::beside(location, key);
+    listing.is_sample = true;
+    listing.refresh().await.map_err(ProbeFailure::Read)?;
     // Snapshots may have another KMS key or storage class than small objects. The daily check reads them completely.
     let manifests = listing.contents.manifests.iter();
     let listed = manifests.filter(|(snapshot, _)| listing.contents.keys.contains(*snapshot));

@@ -6,6 +6,7 @@
 //!
 //! Invariant: a store that cannot be read is an error, and never an empty store.
 
+mod bulk;
 mod omissions;
 mod versions;
 
@@ -40,6 +41,10 @@ pub struct Listing {
     pub replays: Replays,
     /// Some live keys that only the version listing had. They may have been written after the plain listing.
     pub unlisted: Vec<String>,
+    /// Only some manifests are read if there are many. Data must never be chosen from such a listing.
+    pub is_sample: bool,
+    /// The number of manifests that a sample has left out.
+    pub skipped: usize,
 }
 
 /// Why the store has not returned some manifests. They may be intact, and newer than all others.
@@ -68,14 +73,20 @@ impl Listing {
             objects: 0,
             replays: Replays::All,
             unlisted: Vec::new(),
+            is_sample: false,
+            skipped: 0,
         }
     }
 
-    /// Lists the directory of the snapshot `key`, in which the other backups of its cluster are,
-    /// or else the whole location.
-    pub async fn read(location: &StoreLocation, key: Option<&str>) -> Result<Listing, Error> {
-        let directory = key.map(|key| key.rfind('/').map_or("", |at| &key[..=at]).to_owned());
-        let mut listing = Listing::new(location.clone(), directory.unwrap_or_else(|| location.below()));
+    /// The directory of the object `key`, in which the backups of its cluster are. It is empty until it is refreshed.
+    pub fn beside(location: &StoreLocation, key: &str) -> Listing {
+        let directory = key.rfind('/').map_or("", |at| &key[..=at]);
+        Listing::new(location.clone(), directory.to_owned())
+    }
+
+    /// Lists the whole location.
+    pub async fn read(location: &StoreLocation) -> Result<Listing, Error> {
+        let mut listing = Listing::new(location.clone(), location.below());
         listing.refresh().await?;
         Ok(listing)
     }
@@ -172,6 +183,12 @@ impl Listing {
                 reads.push(artifact.to_owned());
             }
         }
+        if self.is_sample {
+            self.skipped = bulk::thin_out(&mut reads);
+        }
+        let mut progress = bulk::Progress::new(reads.len());
+        bulk::read_ahead(store, &reads, &mut contents.manifests, &mut progress).await;
+        reads.retain(|artifact| !contents.manifests.contains_key(artifact));
 
         let read = |artifact: String| async move {
             let result = fetch::read_manifest(store, &artifact).await;
@@ -191,15 +208,9 @@ impl Listing {
 
         let (mut failure, mut absent) = (None, Vec::new());
         while let Some((result, artifact, stored)) = results.next().await {
+            progress.advance();
             match result {
-                // A listing keeps thousands of manifests in memory, and needs no settings.
-                Ok(manifest) => drop(contents.manifests.insert(
-                    artifact,
-                    crate::Manifest {
-                        settings: None,
-                        ..manifest
-                    },
-                )),
+                Ok(manifest) => drop(contents.manifests.insert(artifact, bulk::trimmed(manifest))),
                 Err(Error::Missing { .. }) => absent.push(format!("{artifact}{SUFFIX}")),
                 Err(error) => {
                     let is_stalled = error.cause() == Some(ErrorCause::Stalled);

@@ -4,9 +4,11 @@
 use super::survey;
 use crate::Error;
 use crate::artifact::worker::blocking;
+use crate::catalog::LineageSnapshot;
 use crate::continuous::failure;
 use crate::continuous::replay::Replay;
 use crate::objects::fetch;
+use crate::objects::listing::Listing;
 use crate::snapshot::member_file;
 use crate::storage::location::StoreLocation;
 use archive::database::Snapshot;
@@ -14,7 +16,7 @@ use history::excerpt::Writer;
 use history::{Filter, Part};
 use planner::ClusterId;
 use planner::continuous::Target;
-use planner::resolver::{self, Defect, Inventory, Question, Route};
+use planner::resolver::{self, Defect, Identity, Inventory, Question, Route};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::path::Path;
@@ -24,6 +26,11 @@ use std::path::Path;
 #[serde(rename_all = "camelCase")]
 pub enum Query {
     Survey(Question),
+    /// The snapshots of a cluster and its ancestors, in its directory.
+    Lineage {
+        cluster: String,
+        identity: Identity,
+    },
     /// One part of an excerpt.
     Read {
         filter: Filter,
@@ -36,6 +43,7 @@ pub enum Query {
 #[serde(rename_all = "camelCase")]
 pub enum Response {
     Inventory(Inventory),
+    Lineage(Vec<LineageSnapshot>),
     /// The part was appended to the excerpt.
     Part,
     /// The excerpt is incomplete, and must be discarded.
@@ -46,6 +54,17 @@ pub enum Response {
 pub async fn run(location: &StoreLocation, query: &Query, out: &File, spool: &Path) -> Result<Response, Error> {
     let (filter, cluster_id, route) = match query {
         Query::Survey(question) => return Ok(Response::Inventory(survey::run(location, question, spool).await?)),
+        Query::Lineage { cluster, identity } => {
+            let mut listing = Listing::new(location.clone(), format!("{}{cluster}/", location.below()));
+            listing.refresh().await?;
+            // An unread manifest may show that an ancestor still runs.
+            if let Some(incomplete) = listing.incomplete {
+                return Err(Error::Search(incomplete.why));
+            }
+            let uri = |key: &str| location.store.uri(key);
+            let snapshots = listing.contents.lineage_snapshots(&listing.prefix, identity, uri);
+            return Ok(Response::Lineage(snapshots));
+        }
         Query::Read {
             filter,
             cluster_id,

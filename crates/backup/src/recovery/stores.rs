@@ -12,8 +12,8 @@ use api::etcd_backup::CHECK;
 use api::etcd_cluster::{EtcdClusterSpec, Restore};
 use api::parts::Store;
 use api::status::ConditionType;
-use api::{EtcdBackup, convert};
-use kube::ResourceExt;
+use api::summary::BackupView;
+use api::{EtcdBackup, EtcdBackupSpec, convert};
 use planner::Timestamp;
 use planner::backup::{Phase, Provenance};
 use planner::resolver::{KnownStore, RestorePlan, Scope, Snapshot, StoredBackup};
@@ -75,7 +75,7 @@ pub fn protected_origin<'a>(
         let prefix = store.object_names().and_then(|names| names.prefix.as_deref());
         address(
             &store,
-            &format!("{}/{}", prefix.unwrap_or_default(), directory_name(object)),
+            &format!("{}/{}", prefix.unwrap_or_default(), object.directory()),
         ) == origin
     };
     let is_unused = objects
@@ -110,22 +110,22 @@ fn is_unused_policy(object: &EtcdBackup) -> bool {
 impl ClusterStores {
     /// Collects the stores of `cluster`. `objects` are all known `EtcdBackup`s. Those of other clusters count only if
     /// the bootstrap refers to one of them.
-    pub fn new(cluster: &str, spec: Option<&EtcdClusterSpec>, objects: &[&EtcdBackup]) -> ClusterStores {
+    pub fn new(cluster: &str, spec: Option<&EtcdClusterSpec>, objects: &[&impl BackupView]) -> ClusterStores {
         let restore = spec.and_then(|spec| spec.bootstrap.as_ref()?.restore.as_ref());
-        let referenced = restore
-            .and_then(|restore| restore.backup_ref.as_ref())
-            .map(|reference| &reference.name);
-        let is_referenced = |object: &EtcdBackup| {
-            referenced.is_some() && [object.metadata.name.as_ref(), policy_name(object)].contains(&referenced)
-        };
+        let referenced = restore.and_then(|restore| Some(restore.backup_ref.as_ref()?.name.as_str()));
+        let mut objects = objects.to_vec();
+        let referenced_object = referenced.and_then(|name| {
+            let mut all = objects.iter().copied();
+            all.find(|object| object.backup_name() == name || object.policy_name() == Some(name))
+        });
         // The origin is the directory from which the cluster bootstraps. It is the cluster's own directory if the
         // referenced backup has no object and must be found by name, or if the restore is optional, which brings the
         // same cluster back after a loss.
-        let origin = match objects.iter().find(|object| is_referenced(object)) {
-            Some(object) => Some(directory_name(object)),
+        let origin = match referenced_object {
+            Some(object) => Some(object.directory()),
             None => restore
                 .filter(|restore| restore.optional || referenced.is_some())
-                .map(|_| cluster.to_owned()),
+                .map(|_| cluster),
         };
 
         let mut all = ClusterStores::default();
@@ -133,33 +133,36 @@ impl ClusterStores {
             all.add_location(cluster, restore);
         }
 
-        let mut objects: Vec<&EtcdBackup> = objects.to_vec();
-        objects.retain(|object| object.is_of(cluster) || Some(directory_name(object)) == origin);
+        objects.retain(|object| object.cluster_name() == Some(cluster) || Some(object.directory()) == origin);
         // A store is opened with the settings of the first object that names it. Policies have the current settings, so
         // they come first, led by the continuous ones. Backups follow, newest first.
-        objects.sort_by_cached_key(|object| {
-            let spec = &object.spec;
-            let created = std::cmp::Reverse(if spec.schedule.is_none() {
-                object.metadata.creation_timestamp.clone()
-            } else {
-                None
-            });
+        objects.sort_by_cached_key(|&object| {
+            let spec = object.backup_spec();
+            let created = std::cmp::Reverse(object.created().filter(|_| spec.schedule.is_none()));
             (
                 spec.schedule.is_none(),
                 spec.continuous.is_none(),
                 created,
-                object.name_any(),
+                object.backup_name(),
             )
         });
 
-        for object in &objects {
-            let is_origin = Some(directory_name(object)) == origin;
-            all.add_object(object, object.is_of(cluster), is_origin);
+        // Thousands of summaries share one spec, and so one store.
+        let mut indexes: BTreeMap<(*const EtcdBackupSpec, &str), usize> = BTreeMap::new();
+        for &object in &objects {
+            let (is_own, is_origin) = (
+                object.cluster_name() == Some(cluster),
+                Some(object.directory()) == origin,
+            );
+            let index = *indexes
+                .entry((std::ptr::from_ref(object.backup_spec()), object.directory()))
+                .or_insert_with(|| all.store_of(object, is_own, is_origin));
+            all.add_object(index, object, is_own);
         }
         for store in &mut all.stores.known {
             store.backups.sort_by_key(|backup| backup.snapshot.taken);
         }
-        for policy in objects.iter().filter(|object| object.spec.schedule.is_some()) {
+        for policy in objects.iter().filter_map(|&object| as_policy(object)) {
             all.add_windows(policy);
         }
         all.add_bounds(&objects);
@@ -224,14 +227,10 @@ impl ClusterStores {
         self.push(store, access);
     }
 
-    /// Adds a policy or a backup to its store. `is_own` means that it belongs to this cluster, and `is_origin` that it
-    /// is in the directory from which the cluster bootstraps.
-    fn add_object(&mut self, object: &EtcdBackup, is_own: bool, is_origin: bool) {
-        let (name, cluster, is_policy) = (
-            object.name_any(),
-            directory_name(object),
-            object.spec.schedule.is_some(),
-        );
+    /// The index of the store of a policy or a backup, which is added if it is new. `is_own` means that the object
+    /// belongs to this cluster, and `is_origin` that it is in the directory from which the cluster bootstraps.
+    fn store_of(&mut self, object: &impl BackupView, is_own: bool, is_origin: bool) -> usize {
+        let (name, cluster, is_policy) = (object.backup_name(), object.directory(), as_policy(object).is_some());
         let destination = destination(object);
 
         let can_open = |(store, access): (&KnownStore, &Access)| {
@@ -241,8 +240,7 @@ impl ClusterStores {
             let is_bootstrap_source = access.object.is_none();
             !is_bootstrap_source && store.cluster == cluster && access.store.is_same_place(&destination) && has_key
         };
-        let index = self
-            .stores
+        self.stores
             .known
             .iter()
             .zip(&self.access)
@@ -250,7 +248,7 @@ impl ClusterStores {
             .unwrap_or_else(|| {
                 let store = KnownStore {
                     name: format!("the store of EtcdBackup {name}"),
-                    cluster: cluster.clone(),
+                    cluster: cluster.to_owned(),
                     is_origin,
                     is_own,
                     is_read_only: is_own,
@@ -258,14 +256,16 @@ impl ClusterStores {
                 };
                 let access = Access {
                     store: destination.clone(),
-                    object: Some(object.clone()),
+                    object: Some(object.settings()),
                 };
                 self.push(store, access)
-            });
+            })
+    }
 
-        let store = &mut self.stores.known[index];
-        store.is_read_only &= !is_own || is_unused_policy(object);
-        if is_policy {
+    fn add_object(&mut self, index: usize, object: &impl BackupView, is_own: bool) {
+        let (store, name) = (&mut self.stores.known[index], object.backup_name().to_owned());
+        store.is_read_only &= !is_own || as_policy(object).is_some_and(is_unused_policy);
+        if let Some(object) = as_policy(object) {
             let is_archiving = object
                 .condition(ConditionType::Archiving)
                 .is_some_and(|condition| condition.is_true());
@@ -288,14 +288,15 @@ impl ClusterStores {
             store.backups.extend(stored_backup(object));
             self.stores.singles.push(name);
             // The policy may have been deleted, but its name still stands for the backups that it has taken.
-            let policy = policy_name(object).filter(|policy| !self.stores.policies.contains(policy));
-            self.stores.policies.extend(policy.cloned());
+            let is_new = |policy: &&str| self.stores.policies.iter().all(|known| known != policy);
+            let policy = object.policy_name().filter(is_new);
+            self.stores.policies.extend(policy.map(str::to_owned));
         }
     }
 
     /// The status of a policy describes its previous destination until its new recorder has reported.
     fn add_windows(&mut self, policy: &EtcdBackup) {
-        let (current, cluster) = (destination(policy), directory_name(policy));
+        let (current, cluster) = (destination(policy), policy.directory());
         for window in convert::continuous(policy)
             .map(|archive| archive.windows)
             .unwrap_or_default()
@@ -316,12 +317,15 @@ impl ClusterStores {
     ///
     /// A policy's recorder may have written beyond the last snapshot there, but not beyond the first snapshot that the
     /// same policy took in another store. The snapshots of other policies do not show when that recorder stopped.
-    fn add_bounds(&mut self, objects: &[&EtcdBackup]) {
-        let policies: BTreeMap<&String, &String> = objects
+    fn add_bounds(&mut self, objects: &[&impl BackupView]) {
+        if self.stores.known.iter().all(|store| !store.policies.is_empty()) {
+            return;
+        }
+        let policies: BTreeMap<&str, &str> = objects
             .iter()
-            .filter_map(|object| Some((object.metadata.name.as_ref()?, policy_name(object)?)))
+            .filter_map(|object| Some((object.backup_name(), object.policy_name()?)))
             .collect();
-        let policy_of = |backup: &StoredBackup| policies.get(&backup.snapshot.backup).copied();
+        let policy_of = |backup: &StoredBackup| policies.get(backup.snapshot.backup.as_str()).copied();
         let active = self.stores.known.iter().filter(|store| !store.policies.is_empty());
         let elsewhere: Vec<StoredBackup> = active.flat_map(|store| store.backups.clone()).collect();
 
@@ -356,7 +360,7 @@ impl ClusterStores {
 
             // Writes to a place that is still in use count for the store that has the policy. This map then stays
             // empty, and the bound is `highest`.
-            let mut last_by_policy: BTreeMap<&String, Timestamp> = BTreeMap::new();
+            let mut last_by_policy: BTreeMap<&str, Timestamp> = BTreeMap::new();
             if !is_written {
                 let backups = store.backups.iter();
                 last_by_policy.extend(backups.filter_map(|backup| Some((policy_of(backup)?, backup.snapshot.taken))));
@@ -372,42 +376,33 @@ impl ClusterStores {
     }
 }
 
-fn policy_name(object: &EtcdBackup) -> Option<&String> {
-    object.labels().get(convert::SCHEDULED_BY_LABEL)
-}
-
-/// The name under which the backups of an object are stored.
-fn directory_name(object: &EtcdBackup) -> String {
-    match &object.spec.cluster_ref {
-        Some(cluster) => cluster.name.clone(),
-        None => policy_name(object).cloned().unwrap_or_else(|| object.name_any()),
-    }
+fn as_policy(object: &impl BackupView) -> Option<&EtcdBackup> {
+    object.whole().filter(|object| object.spec.schedule.is_some())
 }
 
 /// Where an object stores. Earlier releases accepted a policy with a key, and used its directory.
-fn destination(object: &EtcdBackup) -> Store {
-    match object.spec.schedule {
-        Some(_) => convert::child(object, "", Timestamp(0)).spec.destination,
-        None => object.spec.destination.clone(),
+fn destination(object: &impl BackupView) -> Store {
+    match as_policy(object) {
+        Some(policy) => convert::child(policy, "", Timestamp(0)).spec.destination,
+        None => object.backup_spec().destination.clone(),
     }
 }
 
-fn stored_backup(object: &EtcdBackup) -> Option<StoredBackup> {
-    let run = convert::run(object).filter(|run| matches!(run.phase, Phase::Completed | Phase::Unusable))?;
-    let entries = &object.artifact()?.store;
+fn stored_backup(object: &impl BackupView) -> Option<StoredBackup> {
+    let run = (object.run()).filter(|run| matches!(run.phase, Phase::Completed | Phase::Unusable))?;
     Some(StoredBackup {
         cluster_id: run.stored.cluster_id?,
         is_verified: run.verified,
         defect: (run.phase == Phase::Unusable).then(|| run.problem.unwrap_or_default()),
         checked: run.checked,
         snapshot: Snapshot {
-            key: object.artifact_key()?.to_owned(),
+            key: object.stored_key()?,
             backup: run.name,
             revision: run.stored.revision.max(1),
             fingerprint: Some(run.stored),
             taken: run.completed.unwrap_or(run.scheduled),
             keys: run.keys,
-            is_encrypted: entries.contains_key("encryptionKeyID"),
+            is_encrypted: object.key_id().is_some(),
             is_confirmed: false,
             raft_index: None,
         },

@@ -32,6 +32,9 @@ pub struct SourceCluster {
     pub undecided: Vec<u64>,
     /// See [`Settings::encode`](crate::artifact::settings::Settings::encode).
     pub settings: Option<String>,
+    /// The backups of an earlier cluster that a recent backup has found in the same directory, or an empty text if it
+    /// has found none. A directory with many backups is not searched for them again.
+    pub earlier_search: Option<String>,
     pub endpoints: Vec<String>,
     pub connections: Arc<Connections>,
 }

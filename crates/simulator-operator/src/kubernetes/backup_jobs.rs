@@ -6,6 +6,8 @@ use crate::etcd::CLIENT_PORT;
 use crate::etcd::data::{DataDir, hash_id};
 use crate::world::State;
 use quorate::backup::Manifest;
+use quorate::backup::jobs::batch::{Action, Batch, Results};
+use quorate::backup::jobs::run::Outcome;
 use serde_json::{Value, json};
 
 pub(super) const STORE_DOWN: &str = "the store refuses connections";
@@ -35,11 +37,11 @@ pub enum Defect {
 }
 
 impl StoredBackup {
-    pub(super) fn key(&self) -> String {
+    pub(crate) fn key(&self) -> String {
         format!("{}/{}", self.cluster, self.name)
     }
 
-    pub(super) fn manifest(&self) -> Manifest {
+    pub(crate) fn manifest(&self) -> Manifest {
         let is_foreign = self.defect == Some(Defect::Foreign);
         let (key, cluster_id) = (self.key(), self.data.cluster_id ^ u64::from(is_foreign));
         let checksum = format!("{:x}", hash_id(&[&key, &cluster_id.to_string(), &self.taken]));
@@ -69,12 +71,32 @@ fn outcome(message: &str, defect: Option<&str>) -> String {
     json!({"status": {"phase": "Failed", "message": message}, "mayPass": true, "defect": defect}).to_string()
 }
 
-pub(super) fn remove(state: &mut State, pod: &Value) -> Result<String, String> {
+/// Checks or removes the backups of a batch.
+pub(super) fn batch(state: &mut State, arguments: &[&str]) -> Result<String, String> {
     if state.etcd.store_down {
         return Err(outcome(STORE_DOWN, None));
     }
-    state.etcd.backups.remove(&requested_name(pod));
-    Ok(json!({"status": {}}).to_string())
+    let parts = arguments
+        .iter()
+        .filter_map(|argument| argument.strip_prefix("--batch="));
+    let mut results = Results::default();
+    for item in Batch::decode(parts).ok_or("--batch is not a list of backups")?.items {
+        let name = item.key.rsplit('/').next().unwrap_or_default();
+        let defect = match (item.action, state.etcd.backups.get(name).map(|backup| backup.defect)) {
+            (Action::Remove, _) => state.etcd.backups.remove(name).and(None),
+            (_, None) => Some("Missing"),
+            (_, Some(Some(Defect::Sealed))) => Some("KeyMissing"),
+            (Action::Read, Some(Some(Defect::Foreign))) => Some("Replaced"),
+            (Action::Read, Some(Some(Defect::Damaged))) => Some("Damaged"),
+            (Action::Find, _) | (Action::Read, Some(None)) => None,
+        };
+        let failure = defect.map(|defect| Outcome {
+            defect: Some(defect.to_owned()),
+            ..Outcome::failure(&format!("{}: {defect}", item.key), true)
+        });
+        results.push(&item, failure.unwrap_or_default());
+    }
+    Ok(results.add_to(Outcome::default()).text())
 }
 
 pub(super) fn check(state: &State, pod: &Value) -> Result<String, String> {

@@ -33,7 +33,7 @@ pub(super) fn run(state: &mut State, key: &Key, pod: &Value) -> Option<Result<St
     }
 
     match arguments.as_slice() {
-        ["backup-job", ..] if arguments.contains(&"--remove") => Some(backup_jobs::remove(state, pod)),
+        ["backup-job", ..] if argument(pod, "--batch").is_some() => Some(backup_jobs::batch(state, &arguments)),
         ["backup-job", ..] if arguments.contains(&"--check") => Some(backup_jobs::check(state, pod)),
         ["backup-job", ..] if arguments.contains(&"--probe") => Some(backup_jobs::probe(state)),
         ["backup-job", ..] => Some(backup_jobs::take(state, key, pod)),

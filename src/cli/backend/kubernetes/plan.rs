@@ -7,6 +7,7 @@ use super::forward::ForwardingEnvironment;
 use crate::api::decode::{self, Decoded};
 use crate::api::status::ConditionType;
 use crate::api::status::EtcdClusterStatus;
+use crate::api::summary::{Entry, Summarizer};
 use crate::api::{Document, EtcdBackup, EtcdCluster, manifest};
 use crate::cli::backend::{BackupPlan, ManifestPlan};
 use crate::operator::reconciler::preview::{ClusterPlan, moved_secrets, preview};
@@ -156,7 +157,7 @@ async fn open(
     client: &Client,
     live: &EtcdCluster,
     applied: EtcdCluster,
-    backups: Vec<Arc<EtcdBackup>>,
+    backups: Vec<Arc<Entry>>,
     environment: Arc<dyn Environment>,
 ) -> anyhow::Result<KubernetesObserver> {
     let pods: Api<Pod> = Api::namespaced(client.clone(), &applied.namespace().unwrap_or_default());
@@ -170,7 +171,7 @@ async fn open(
 }
 
 /// The backups of the namespace as they are after `kubectl apply`.
-async fn backups(client: &Client, namespace: &str, manifests: &[EtcdBackup]) -> anyhow::Result<Vec<Arc<EtcdBackup>>> {
+async fn backups(client: &Client, namespace: &str, manifests: &[EtcdBackup]) -> anyhow::Result<Vec<Arc<Entry>>> {
     let api: Api<Decoded<EtcdBackup>> = Api::namespaced(client.clone(), namespace);
     let mut backups = super::pages::list(&api, ListParams::default(), |backup| backup)
         .await
@@ -188,7 +189,11 @@ async fn backups(client: &Client, namespace: &str, manifests: &[EtcdBackup]) -> 
             }
         }
     }
-    Ok(backups.into_iter().map(Arc::new).collect())
+    let summarizer = Summarizer::default();
+    Ok(backups
+        .into_iter()
+        .map(|backup| Arc::new(summarizer.entry(backup)))
+        .collect())
 }
 
 /// Returns the object that exists, and the one that `kubectl apply` would leave.

@@ -44,6 +44,8 @@ pub(crate) struct Facts {
     pub authentication: Option<crate::planner::credentials::Authentication>,
     /// The error says why they cannot be listed.
     pub unused_credentials: Option<Result<crate::cli::backend::UnusedCredentials, String>>,
+    /// `None` if the cluster cannot have such backups. The error says why a store cannot be read.
+    pub unexpired: Option<Result<Vec<super::unexpired::Unexpired>, String>>,
     /// The recent load; `None` if the members do not report it.
     pub load: Option<crate::etcd_client::load::Load>,
 }

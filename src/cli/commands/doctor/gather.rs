@@ -4,8 +4,8 @@
 //! 1. Members are queried concurrently, so an unreachable one does not delay the others.
 //! 2. Only the prefixes of values are checked, and values are never printed: they may be Secrets.
 
-use super::Options;
 use super::facts::{AnonymousAccess, Backups, CertificateFacts, Facts, Managed, MemberFacts, Policy, Stored};
+use super::{Options, unexpired};
 use crate::api::EtcdBackup;
 use crate::api::etcd_backup::BackupPhase;
 use crate::api::etcd_cluster::{EtcdClusterSpec, ServiceKind};
@@ -33,6 +33,8 @@ use std::path::Path;
 
 /// How many values are sampled to check encryption at rest.
 const SAMPLES: usize = 20;
+/// The other checks wait this long for a store.
+const STORE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(45);
 
 pub(super) async fn gather(selection: &Selection, options: &Options) -> anyhow::Result<Facts> {
     let mut facts = Facts {
@@ -54,7 +56,12 @@ pub(super) async fn gather(selection: &Selection, options: &Options) -> anyhow::
             }
             let unused = backend.unused_credentials(&known).await;
             facts.unused_credentials = unused.map_err(|error| error.to_string()).transpose();
-            facts.backups = backups(&backend.backups(&known).await?);
+            let objects = backend.backups(&known).await?;
+            facts.backups = backups(&objects);
+            if unexpired::may_exist(&known, &objects) {
+                let found = unexpired::find(&*backend, &known, &objects, Some(STORE_TIMEOUT)).await;
+                facts.unexpired = Some(found.map_err(crate::cli::describe::error));
+            }
             add_status(&known, &mut facts);
             facts.alerting = backend.alerting().await;
             api_server_cas = backend.api_server_cas().to_vec();

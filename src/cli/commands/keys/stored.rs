@@ -62,7 +62,9 @@ impl OpenStore {
         question.lists_parts = true;
         match self.query(&Query::Survey(question), out).await {
             Ok(Response::Inventory(inventory)) => Outcome::Read(inventory),
-            Ok(Response::Part | Response::Unusable(_)) => Outcome::Failed("its reader did not list it".to_owned()),
+            Ok(Response::Lineage(_) | Response::Part | Response::Unusable(_)) => {
+                Outcome::Failed("its reader did not list it".to_owned())
+            }
             Err(error) => Outcome::Failed(describe::error(error)),
         }
     }
@@ -170,7 +172,9 @@ impl Stored {
                         eprintln!("warning: skipped: {}", defect.cause);
                         store.defects.push(defect);
                     }
-                    Ok(Response::Inventory(_)) => store.failure = Some("its reader did not read the part".to_owned()),
+                    Ok(Response::Inventory(_) | Response::Lineage(_)) => {
+                        store.failure = Some("its reader did not read the part".to_owned())
+                    }
                     Err(error) => store.failure = Some(describe::error(error)),
                 }
                 continue 'resolve;

@@ -204,7 +204,7 @@ impl Chooser<'_> {
             reader.close().await;
             match response? {
                 Response::Inventory(inventory) => anyhow::Ok(inventory),
-                Response::Part | Response::Unusable(_) => bail!("its reader did not list it"),
+                Response::Lineage(_) | Response::Part | Response::Unusable(_) => bail!("its reader did not list it"),
             }
         };
         let read = futures_util::future::join_all(all.stores.known.iter().map(survey)).await;

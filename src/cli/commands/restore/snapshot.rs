@@ -7,7 +7,6 @@ use crate::api::status::ConditionStatus;
 use crate::api::status::ConditionType;
 use crate::cli::backend::{Backend, KnownCluster};
 use crate::cli::describe;
-use crate::operator::reconciler::backups::lifecycle::is_checked;
 use anyhow::{Context, bail};
 use kube::ResourceExt;
 use std::time::Duration;
@@ -41,10 +40,9 @@ pub(super) async fn check(
         let start = tokio::time::Instant::now();
         loop {
             tokio::time::sleep(Duration::from_millis(300)).await;
-            let mut all = backend.backups(cluster).await?.into_iter();
-            let object = all.find(|object| object.name_any() == name);
+            let object = backend.backup(cluster, &name).await?;
             let object = object.context("its EtcdBackup was deleted")?;
-            if is_checked(&object, &request) {
+            if object.checked_for().1 == Some(&request) {
                 return anyhow::Ok(object);
             }
             // A pod that is reported as blocked gets only `CHECK_TIMEOUT` to start, even if `limit` is longer.

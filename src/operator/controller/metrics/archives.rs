@@ -45,7 +45,8 @@ const GAUGES: [Gauge; 6] = [
 ];
 
 pub(super) fn encode(objects: &Objects, encoder: &mut DescriptorEncoder) -> Result<(), std::fmt::Error> {
-    let mut policies = objects.backups.all();
+    let entries = objects.backups.filter(None, |entry| entry.as_policy().is_some());
+    let mut policies = Vec::from_iter(entries.iter().filter_map(|entry| entry.as_policy()));
     policies.retain(|policy| {
         let cluster = cluster_of(policy).and_then(|key| objects.clusters.get(&key));
         let is_hibernated =

@@ -2,9 +2,10 @@
 
 use super::{Objects, Samples, labels};
 use crate::api::EtcdBackup;
-use crate::api::etcd_backup::{BackupPhase, Verify};
-use crate::api::schedule::{Schedule, parse_rfc3339};
+use crate::api::etcd_backup::Verify;
+use crate::api::schedule::Schedule;
 use crate::api::status::{Condition, ConditionReason, ConditionType};
+use crate::api::summary::{BackupView, Entry};
 use crate::planner::Timestamp;
 use kube::ResourceExt;
 use prometheus_client::encoding::DescriptorEncoder;
@@ -58,14 +59,14 @@ fn with_condition(object: &impl ResourceExt, condition: &Condition) -> super::La
     ]
 }
 
-fn active_policies(backups: &[Arc<EtcdBackup>]) -> impl Iterator<Item = &EtcdBackup> {
+fn active_policies(backups: &[Arc<Entry>]) -> impl Iterator<Item = &EtcdBackup> {
     backups
         .iter()
-        .map(Arc::as_ref)
-        .filter(|backup| backup.spec.schedule.is_some() && backup.spec.suspend != Some(true))
+        .filter_map(|entry| entry.as_policy().map(Arc::as_ref))
+        .filter(|backup| backup.spec.suspend != Some(true))
 }
 
-fn policy_problems(backups: &[Arc<EtcdBackup>]) -> Samples<4> {
+fn policy_problems(backups: &[Arc<Entry>]) -> Samples<4> {
     let mut samples = Vec::new();
     for policy in active_policies(backups) {
         let conditions = policy.status.iter().flat_map(|status| &status.conditions);
@@ -82,19 +83,11 @@ fn policy_problems(backups: &[Arc<EtcdBackup>]) -> Samples<4> {
 /// Returns when each cluster's next verified backup is due: the earliest time that one of its policies schedules after
 /// the last verification of a usable backup. Policies that do not verify could never meet that deadline, and are
 /// ignored.
-fn due_times(backups: &[Arc<EtcdBackup>]) -> Samples<2> {
-    let cluster = |backup: &EtcdBackup| {
-        let name = backup.spec.cluster_ref.as_ref()?.name.clone();
-        Some([("namespace", backup.namespace().unwrap_or_default()), ("name", name)])
-    };
-
-    let mut newest: BTreeMap<_, Timestamp> = BTreeMap::new();
-    for backup in backups.iter().filter(|backup| backup.phase() != BackupPhase::Unusable) {
-        let verified = backup
-            .status
-            .as_ref()
-            .and_then(|status| parse_rfc3339(&status.verified.as_ref()?.time));
-        if let Some((cluster, at)) = cluster(backup).zip(verified) {
+fn due_times(backups: &[Arc<Entry>]) -> Samples<2> {
+    let mut newest: BTreeMap<(&str, &str), Timestamp> = BTreeMap::new();
+    for backup in backups {
+        if let Some((name, at)) = backup.cluster_name().zip(backup.verified()) {
+            let cluster = (backup.namespace(), name);
             newest
                 .entry(cluster)
                 .and_modify(|known| *known = at.max(*known))
@@ -104,8 +97,9 @@ fn due_times(backups: &[Arc<EtcdBackup>]) -> Samples<2> {
 
     let next_tick = |policy: &EtcdBackup| {
         let schedule = Schedule::parse(policy.spec.schedule.as_deref()?, policy.spec.time_zone.as_deref()).ok()?;
-        let cluster = cluster(policy)?;
-        let tick = schedule.next(*newest.get(&cluster)?)?;
+        let (namespace, name) = (policy.namespace().unwrap_or_default(), policy.cluster_name()?);
+        let tick = schedule.next(*newest.get(&(namespace.as_str(), name))?)?;
+        let cluster = [("namespace", namespace), ("name", name.to_owned())];
         Some((cluster, tick.0 as f64 / 1000.0))
     };
     let mut due: BTreeMap<_, f64> = BTreeMap::new();

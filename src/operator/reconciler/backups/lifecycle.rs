@@ -1,19 +1,20 @@
 //! Decides the next action for one backup from its object and its job. Pure.
 //!
-//! Each job is one attempt to take the backup, to check that the stored file (the artifact) can still be restored, or
-//! to remove that file. A defect is a finding that it cannot be restored. A check is due periodically, and when the
-//! input hash changes, which covers the encryption key's version and a user's request for a check.
+//! Each job is one attempt to take the backup, or to check on request that the stored file (the artifact) can still be
+//! restored. A defect is a finding that it cannot. [`stored`](super::stored) runs the routine checks and the removals,
+//! whose results are recorded here too.
 //!
 //! Invariants:
 //! 1. No second job starts while the first may be running: two writers of one key could store an artifact that does not
 //!    match its manifest.
 //! 2. An attempt counts once: its job is deleted only after its result is in the status.
 //! 3. A backup that has completed or failed is never taken again.
-//! 4. Retention starts no removal while the backup's policy is suspended.
 
-use super::{Attempt, Job, JobState, Purpose, REQUEUE_WAITING, RESYNC};
+use super::{Attempt, Job, JobState, Purpose, REQUEUE_WAITING};
 use crate::api::EtcdBackup;
-use crate::api::etcd_backup::{BackupPhase, CHECK, CHECKED_AT, DeletionPolicy, EtcdBackupStatus, PRUNE};
+use crate::api::etcd_backup::{
+    BackupPhase, CHECK, CHECKED_AT, CHECKED_FOR, DeletionPolicy, EtcdBackupStatus, LOCKED_UNTIL,
+};
 use crate::api::events::EventReason;
 pub use crate::api::keys::STORED_OBJECT_FINALIZER;
 use crate::api::schedule::{parse_rfc3339, rfc3339};
@@ -33,20 +34,14 @@ const BACKOFF: Backoff = Backoff {
     min: Duration::from_secs(10),
     max: Duration::from_secs(300),
 };
-/// A stored backup is checked this often, ...
+/// Stored backups are checked this often, ...
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
-/// ... and this often while its store cannot be read.
+/// ... and this often while their store cannot be read.
 pub(super) const RECHECK_INTERVAL: Duration = Duration::from_secs(900);
-/// The entry of `status.artifact.store` with the [`Attempt::input_hash`] of the last check.
-const CHECKED_FOR: &str = "checkedFor";
-/// The entry of `status.artifact.store` with the end of an Object Lock.
-const LOCKED_UNTIL: &str = "lockedUntil";
-/// The message of [`Next::ReportKept`].
-pub(super) const KEPT: &str = "it has expired, and is kept until its policy is resumed";
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum Next {
-    /// The backup is finished.
+    /// The backup needs no job of its own.
     Done,
     /// Wait for an event, or for this long.
     Wait(Duration),
@@ -59,8 +54,6 @@ pub enum Next {
     /// Publish what keeps the job from running.
     ReportBlocked(Purpose, String),
     DeleteJob(Job),
-    /// Publish that the backup has expired, and is kept because its policy is suspended.
-    ReportKept,
     /// The artifact is deleted or retained: delete the object.
     Release,
 }
@@ -69,27 +62,21 @@ pub enum Next {
 /// existing job. `Next::Release` lets the object be deleted.
 pub fn decide(object: &EtcdBackup, job: Option<&Job>, key_version: &str, now: Timestamp) -> Next {
     let input_hash = format!("{key_version}{}", request_suffix(object.annotation(CHECK)));
-    let until_check = next_check(object, &input_hash).map(|at| at.since(now));
     let status = object.status.clone().unwrap_or_default();
     let is_deleted = object.metadata.deletion_timestamp.is_some();
     let deletes_artifact = object.spec.deletion_policy == DeletionPolicy::Delete;
 
     let purpose = match object.phase() {
-        // The policy's retention sets `PRUNE` on a backup that has expired.
-        _ if object.annotation(PRUNE).is_some() || (is_deleted && deletes_artifact) => Some(Purpose::Remove),
+        _ if object.awaits_removal() => None,
         // The artifact is retained. A running job needs no cleanup, because it is deleted with the object.
         _ if is_deleted => return Next::Release,
         BackupPhase::Completed | BackupPhase::Unusable => {
-            (until_check == Some(Duration::ZERO)).then_some(Purpose::Check)
+            (object.artifact().is_some() && object.awaits_check()).then_some(Purpose::Check)
         }
         BackupPhase::Failed => None,
         _ => Some(Purpose::Take),
     };
-    let attempt = purpose.map(|purpose| Attempt {
-        purpose,
-        number: status.failures + 1,
-        input_hash,
-    });
+    let attempt = purpose.map(|purpose| Attempt::new(purpose, status.failures + 1, input_hash));
 
     // No job starts beside an existing one: two writers of one key could store an artifact that does not match its
     // manifest.
@@ -107,7 +94,12 @@ pub fn decide(object: &EtcdBackup, job: Option<&Job>, key_version: &str, now: Ti
     }
 
     let Some(attempt) = attempt else {
-        return until_check.map_or(Next::Done, Next::Wait);
+        let has_nothing_to_remove = object.awaits_removal() && object.artifact_key().is_none();
+        return if has_nothing_to_remove {
+            Next::Release
+        } else {
+            Next::Done
+        };
     };
 
     let is_protected = object
@@ -127,64 +119,17 @@ pub fn decide(object: &EtcdBackup, job: Option<&Job>, key_version: &str, now: Ti
                 true,
             )),
         ),
-        // No artifact is recorded, so there is nothing to remove.
-        Purpose::Remove if object.artifact_key().is_none() => Next::Release,
-        // A check needs no backoff, because `until_check` includes the pause after a failure. Recorders and probes
-        // belong to policies, and never get here.
-        Purpose::Check | Purpose::Record | Purpose::Probe => Next::Start(attempt),
-        Purpose::Take | Purpose::Remove => match retry_time(&status).map(|at| at.since(now)) {
+        Purpose::Take => match retry_time(&status).map(|at| at.since(now)) {
             Some(left) if !left.is_zero() => Next::Wait(left),
             _ => Next::Start(attempt),
         },
+        // Only a check gets here. It is made once for each request, so it needs no backoff.
+        Purpose::Check | Purpose::CheckAll | Purpose::Remove | Purpose::Record | Purpose::Probe => Next::Start(attempt),
     }
 }
 
-/// The action that replaces [`decide`] for an expired backup of a suspended policy. A user may have suspended the policy
-/// to keep this backup, although its removal was already queued.
-pub(super) fn keep(object: &EtcdBackup, job: Option<&Job>, policy: Option<&EtcdBackup>) -> Option<Next> {
-    let is_suspended = policy.is_some_and(|policy| policy.spec.suspend == Some(true));
-    let is_expired = object.annotation(PRUNE).is_some() && object.artifact_key().is_some();
-    if !is_suspended || !is_expired || object.metadata.deletion_timestamp.is_some() {
-        return None;
-    }
-    let message = object.status.as_ref().and_then(|status| status.message.as_deref());
-    match job {
-        // An interrupted removal would leave half a backup.
-        Some(job) if matches!(job.state, JobState::Running | JobState::Ended(_)) => None,
-        Some(job) => Some(Next::DeleteJob(job.clone())),
-        None if message == Some(KEPT) => Some(Next::Wait(RESYNC)),
-        None => Some(Next::ReportKept),
-    }
-}
-
-fn request_suffix(request: Option<&str>) -> String {
+pub(super) fn request_suffix(request: Option<&str>) -> String {
     request.map_or(String::new(), |request| format!("/{request}"))
-}
-
-/// Whether the check that this value of the annotation requests has been made.
-pub fn is_checked(object: &EtcdBackup, request: &str) -> bool {
-    let input_hash = object.artifact().and_then(|artifact| artifact.store.get(CHECKED_FOR));
-    input_hash.is_some_and(|input_hash| input_hash.ends_with(&request_suffix(Some(request))))
-}
-
-/// When the stored backup is to be checked. `None` if there is none.
-fn next_check(object: &EtcdBackup, input_hash: &str) -> Option<Timestamp> {
-    let (status, entries) = (object.status.as_ref()?, &object.artifact()?.store);
-    if entries.get(CHECKED_FOR).map_or("", String::as_str) != input_hash {
-        return Some(Timestamp::default());
-    }
-    let last = entries
-        .get(CHECKED_AT)
-        .or(status.completed_at.as_ref())
-        .and_then(|time| parse_rfc3339(time));
-    let is_unknown = status
-        .conditions
-        .iter()
-        .any(|known| known.kind == ConditionType::Restorable && known.status() == ConditionStatus::Unknown);
-    Some(
-        last.unwrap_or_default()
-            .plus(if is_unknown { RECHECK_INTERVAL } else { CHECK_INTERVAL }),
-    )
 }
 
 /// Records the result of a check. A store that cannot be read changes nothing that is known about the backup.
@@ -247,9 +192,6 @@ fn record_check(status: &mut EtcdBackupStatus, outcome: &Outcome, now: Timestamp
 fn follow(object: &EtcdBackup, job: &Job) -> Next {
     let attempt = job.attempt.clone();
     let phase = match &job.state {
-        JobState::Ended(outcome) if attempt.purpose == Purpose::Remove && outcome.error().is_none() => {
-            return Next::Release;
-        }
         JobState::Ended(outcome) => return Next::Record(attempt, outcome.clone()),
         JobState::Outdated | JobState::Stranded => return Next::DeleteJob(job.clone()),
         JobState::Blocked(why) if object.pod_problem() != Some(why) => {
@@ -267,7 +209,7 @@ fn follow(object: &EtcdBackup, job: &Job) -> Next {
     }
 }
 
-fn backoff(failures: i32) -> Duration {
+pub(super) fn backoff(failures: i32) -> Duration {
     BACKOFF.pause(failures.max(1).unsigned_abs() - 1)
 }
 
@@ -277,12 +219,7 @@ fn retry_time(status: &EtcdBackupStatus) -> Option<Timestamp> {
         .conditions
         .iter()
         .find(|known| known.reason == ConditionReason::Retrying)?;
-    let retry = parse_rfc3339(&retrying.last_transition_time)?.plus(backoff(status.failures));
-    let locked = status
-        .artifact
-        .as_ref()
-        .and_then(|artifact| artifact.store.get(LOCKED_UNTIL));
-    locked.and_then(|until| parse_rfc3339(until)).max(Some(retry))
+    Some(parse_rfc3339(&retrying.last_transition_time)?.plus(backoff(status.failures)))
 }
 
 /// The status after an attempt, and the event that reports it.
@@ -304,6 +241,11 @@ pub fn record(
 
     if attempt.purpose == Purpose::Check {
         note_check(&mut status);
+        // The return of a key makes a backup usable without a read, so its absence must not hide another defect.
+        let key_missing = ConditionReason::KeyMissing.name();
+        if outcome.defect.as_deref() == Some(key_missing) && object.defect().is_some_and(|known| known != key_missing) {
+            return (status, None);
+        }
         let event = record_check(&mut status, outcome, now);
         return (status, event);
     }
@@ -443,7 +385,7 @@ fn record_failure(
             )
         }
         // Only `Take` gets here: `record_check` handles checks, and recorders and probes belong to policies.
-        (Purpose::Take | Purpose::Check | Purpose::Record | Purpose::Probe, _) => {
+        (Purpose::Take | Purpose::Check | Purpose::CheckAll | Purpose::Record | Purpose::Probe, _) => {
             (status.phase, status.completed_at) = (Some(BackupPhase::Failed), Some(rfc3339(now)));
             Event::warning(EventReason::BackupFailed, why)
         }
@@ -481,6 +423,7 @@ pub(crate) fn set_condition(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::etcd_backup::PRUNE;
 
     fn decide(object: &EtcdBackup, job: Option<&Job>, now: Timestamp) -> Next {
         super::decide(object, job, "", now)
@@ -498,11 +441,7 @@ mod tests {
     }
 
     fn attempt(purpose: Purpose, number: i32) -> Attempt {
-        Attempt {
-            purpose,
-            number,
-            input_hash: String::new(),
-        }
+        Attempt::new(purpose, number, String::new())
     }
 
     fn job(purpose: Purpose, number: i32, state: JobState) -> Job {
@@ -551,7 +490,7 @@ mod tests {
         );
         assert_eq!(finish(&mut object, Some(&done), NOW), "BackupCompleted");
         assert_eq!(decide(&object, Some(&done), NOW), Next::DeleteJob(done));
-        assert_eq!(decide(&object, None, NOW), Next::Wait(CHECK_INTERVAL));
+        assert_eq!(decide(&object, None, NOW), Next::Done);
     }
 
     #[test]
@@ -639,111 +578,45 @@ mod tests {
             object
         };
         assert_eq!(decide(&deleted(""), None, NOW), Next::Release);
-        let object = deleted(", deletionPolicy: Delete");
-        assert_eq!(decide(&object, None, NOW), Next::Start(attempt(Purpose::Remove, 1)));
-        assert_eq!(
-            decide(&object, Some(&job(Purpose::Remove, 1, ended(Outcome::default()))), NOW),
-            Next::Release
-        );
-    }
+        assert_eq!(decide(&deleted(", deletionPolicy: Delete"), None, NOW), Next::Done);
 
-    #[test]
-    fn the_pause_between_failed_deletions_grows_and_outlasts_a_lock() {
-        let mut object = backup("", STORED);
-        annotate(&mut object, PRUNE);
-        for (number, seconds) in [(1, 10), (2, 20), (3, 40)] {
-            let denied = job(Purpose::Remove, number, ended(Outcome::failure("AccessDenied", false)));
-            assert_eq!(finish(&mut object, Some(&denied), NOW), "RemoveFailed");
-            assert_eq!(decide(&object, None, NOW), Next::Wait(Duration::from_secs(seconds)));
-        }
-        let day = Duration::from_secs(86_400);
-        let locked = Outcome {
-            locked_until: rfc3339(NOW.plus(day)).parse().ok(),
-            ..Outcome::failure("locked", true)
-        };
-        assert_eq!(
-            finish(&mut object, Some(&job(Purpose::Remove, 4, ended(locked))), NOW),
-            "RemoveDelayed"
-        );
-        assert_eq!(decide(&object, None, NOW), Next::Wait(day));
+        let mut failed = backup("", "{phase: Failed}");
+        annotate(&mut failed, PRUNE);
+        assert_eq!(decide(&failed, None, NOW), Next::Release);
     }
 
     #[test]
     fn a_check_marks_a_backup_unusable_only_with_proof() {
         let mut object = backup("", STORED);
-        let mut now = NOW;
-        let missing = Outcome {
-            defect: Some("Missing".into()),
-            ..Outcome::failure("k does not exist", true)
+        let with_defect = |defect: &str| Outcome {
+            defect: Some(defect.into()),
+            ..Outcome::failure("why", true)
         };
-        for (outcome, event, phase, pause) in [
-            (
-                Outcome::failure("refused", true),
-                "BackupUnchecked",
-                BackupPhase::Completed,
-                RECHECK_INTERVAL,
-            ),
-            (missing, "BackupUnusable", BackupPhase::Unusable, CHECK_INTERVAL),
-            (
-                Outcome::failure("refused", true),
-                "BackupUnchecked",
-                BackupPhase::Unusable,
-                RECHECK_INTERVAL,
-            ),
-            (Outcome::default(), "", BackupPhase::Completed, CHECK_INTERVAL),
+        let refused = || Outcome::failure("refused", true);
+        for (outcome, event, defect) in [
+            (refused(), "BackupUnchecked", None),
+            (with_defect("Missing"), "BackupUnusable", Some("Missing")),
+            (refused(), "BackupUnchecked", Some("Missing")),
+            (with_defect("KeyMissing"), "", Some("Missing")),
+            (Outcome::default(), "", None),
         ] {
-            now = now.plus(CHECK_INTERVAL);
-            assert_eq!(decide(&object, None, now), Next::Start(attempt(Purpose::Check, 1)));
-            let done = job(Purpose::Check, 1, ended(outcome));
-            assert_eq!(
-                (finish(&mut object, Some(&done), now).as_str(), object.phase()),
-                (event, phase)
-            );
-            assert_eq!(decide(&object, Some(&done), now), Next::DeleteJob(done));
-            assert_eq!(decide(&object, None, now), Next::Wait(pause));
+            let (status, emitted) = record(&object, &attempt(Purpose::Check, 1), &outcome, NOW);
+            object.status = Some(status);
+            let emitted = emitted.map_or("", |event| event.reason.name());
+            assert_eq!((emitted, object.defect()), (event, defect));
         }
     }
 
     #[test]
-    fn a_changed_secret_or_a_request_starts_a_check_at_once() {
+    fn a_request_starts_one_check() {
         let mut object = backup("", STORED);
-        assert!(matches!(
-            super::decide(&object, None, "v2", NOW),
-            Next::Start(Attempt {
-                purpose: Purpose::Check,
-                ..
-            })
-        ));
         annotate(&mut object, CHECK);
-        let Next::Start(attempt) = decide(&object, None, NOW) else {
+        let Next::Start(attempt) = super::decide(&object, None, "v1", NOW) else {
             panic!("no check starts")
         };
-        assert!(!is_checked(&object, "true"));
+        assert_eq!(attempt.purpose, Purpose::Check);
         object.status = Some(record(&object, &attempt, &Outcome::default(), NOW).0);
-        assert!(is_checked(&object, "true"));
-    }
-
-    #[test]
-    fn queued_removal_waits_while_the_policy_is_suspended() {
-        let (mut object, suspended) = (backup("", STORED), backup(", suspend: true", "{}"));
-        assert_eq!(keep(&object, None, Some(&suspended)), None);
-        annotate(&mut object, PRUNE);
-        for policy in [None, Some(&backup("", "{}"))] {
-            assert_eq!(keep(&object, None, policy), None);
-        }
-
-        let with = |state| keep(&object, Some(&job(Purpose::Remove, 1, state)), Some(&suspended));
-        for state in [JobState::Starting, JobState::Blocked("no node".to_owned())] {
-            assert!(matches!(with(state), Some(Next::DeleteJob(_))));
-        }
-        assert_eq!([JobState::Running, ended(Outcome::default())].map(with), [None, None]);
-
-        assert_eq!(keep(&object, None, Some(&suspended)), Some(Next::ReportKept));
-        object.status.as_mut().unwrap().message = Some(KEPT.to_owned());
-        assert_eq!(keep(&object, None, Some(&suspended)), Some(Next::Wait(RESYNC)));
-
-        // The user's own deletion does not wait.
-        object.metadata.deletion_timestamp = serde_json::from_value(rfc3339(NOW).into()).unwrap();
-        assert_eq!(keep(&object, None, Some(&suspended)), None);
+        assert_eq!(object.checked_for(), ("v1", Some("true")));
+        assert_eq!(super::decide(&object, None, "v2", NOW), Next::Done);
     }
 }

@@ -10,6 +10,7 @@ mod decision;
 use super::{Admission, BackupRuntime, Obstacle, Purpose, RESYNC, obstacle, probe, publish, recorder, report};
 use crate::api::etcd_backup::BackupPhase;
 use crate::api::events::EventReason;
+use crate::api::summary::{BackupView, Entry};
 use crate::api::{EtcdBackup, convert};
 use crate::operator::reconciler::runtime::{Error, Event};
 use decision::Facts;
@@ -86,9 +87,9 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
 async fn replace_outdated(
     runtime: &impl BackupRuntime,
     object: &EtcdBackup,
-    children: &[Arc<EtcdBackup>],
+    children: &[Arc<Entry>],
 ) -> Result<(), Error> {
-    for child in children {
+    for child in children.iter().filter_map(|child| child.whole()) {
         if let Some(successor) = decision::successor(object, child) {
             let name = |backup: &EtcdBackup| backup.metadata.name.clone().unwrap_or_default();
             let message = format!(

@@ -45,11 +45,7 @@ pub(super) async fn reconcile(
 
     // The hash includes the time of the last result, so a job becomes obsolete once its result is in the status.
     let last = status.probe.as_ref().map_or("", |last| &last.time);
-    let attempt = Attempt {
-        purpose: Purpose::Probe,
-        number: 1,
-        input_hash: short_hash(&format!("{settings} {last}")),
-    };
+    let attempt = Attempt::new(Purpose::Probe, 1, short_hash(&format!("{settings} {last}")));
 
     let mut set_unknown = |reason: ConditionReason, why: &str| {
         set_condition(

@@ -19,6 +19,7 @@ use crate::api::schedule::parse_rfc3339;
 use crate::api::status::ConditionReason;
 use crate::api::status::ConditionStatus;
 use crate::api::status::ConditionType;
+use crate::api::summary::BackupView;
 use crate::api::{EtcdBackup, convert};
 use crate::backup::continuous::report::{Known, Report};
 use crate::operator::reconciler::runtime::{Error, Event};
@@ -257,11 +258,7 @@ async fn query<R: BackupRuntime>(runtime: &R, object: &EtcdBackup, runs: &[Run])
         if let Some(obstacle) = runtime.obstacle(object, Purpose::Record).await? {
             return Ok(Response::Missing(obstacle.describe().1.to_owned()));
         }
-        let attempt = Attempt {
-            purpose: Purpose::Record,
-            number: 1,
-            input_hash,
-        };
+        let attempt = Attempt::new(Purpose::Record, 1, input_hash);
         return Ok(match runtime.start_job(object, &attempt).await? {
             Admission::Accepted => Response::Missing("the recorder is starting".to_owned()),
             Admission::Rejected(why) => Response::Blocked(why),
@@ -344,7 +341,7 @@ fn known(runtime: &impl BackupRuntime, object: &EtcdBackup, runs: &[Run]) -> Kno
         time: Some(runtime.now()),
         identity,
         version: hash_of_completed(runs),
-        unusable: unusable_in_destination(runtime, object, runs),
+        unusable: unusable_in_destination(runtime, object),
     }
 }
 
@@ -356,17 +353,14 @@ fn hash_of_completed(runs: &[Run]) -> String {
 
 /// The names of the unusable backups in the policy's current destination. If a backup in a previous destination is
 /// unusable, its copy in the current one may be intact.
-fn unusable_in_destination(runtime: &impl BackupRuntime, policy: &EtcdBackup, runs: &[Run]) -> Vec<String> {
-    let children = runtime.children(policy);
+fn unusable_in_destination(runtime: &impl BackupRuntime, policy: &EtcdBackup) -> Vec<String> {
     let destination = convert::child(policy, "", runtime.now()).spec.destination;
-    let is_in_destination = |run: &&Run| {
-        let mut named = children
-            .iter()
-            .filter(|child| child.metadata.name.as_ref() == Some(&run.name));
-        named.any(|child| child.spec.destination.is_same_place(&destination))
-    };
-    let unusable = runs.iter().filter(|run| run.phase == Phase::Unusable);
-    unusable.filter(is_in_destination).map(|run| run.name.clone()).collect()
+    let mut unusable = runtime.children(policy);
+    unusable.retain(|child| {
+        matches!(child.progress(), Some((Phase::Unusable, _)))
+            && child.backup_spec().destination.is_same_place(&destination)
+    });
+    unusable.iter().map(|child| child.backup_name().to_owned()).collect()
 }
 
 #[cfg(test)]

@@ -6,9 +6,11 @@
 //! report  queries the pod of a recorder           ingress  the NetworkPolicy of a recorder
 //! last    keeps the policy for a cluster's last writes (pure)
 //! trial   whether the pod of a policy's next backup can start
+//! batches the pods that check or remove many backups
 //! ```
 //! Invariant: a status is written with the resource version that it is based on.
 
+pub mod batches;
 mod ingress;
 mod job;
 mod last;
@@ -23,6 +25,7 @@ pub use super::jobs::backups::{LAST_BACKUP_FINALIZER, create};
 use crate::api::decode::{self, Decoded};
 use crate::api::etcd_backup::{EtcdBackupStatus, PRUNE};
 use crate::api::events::EventReason;
+use crate::api::summary::{BackupView, Entry, Summary};
 use crate::api::{EtcdBackup, EtcdCluster, convert};
 use crate::backup::continuous::report::{Known, NoReport, Report};
 use crate::backup::jobs::mounts;
@@ -76,11 +79,18 @@ pub fn cluster_of(object: &EtcdBackup) -> Option<Key> {
     Some(Key::new(&object.namespace().unwrap_or_default(), cluster_name(object)?))
 }
 
+/// An empty cache, in which a directory counts as the cluster of its backups, and a policy as their owner.
+pub fn cache() -> Cache<Entry> {
+    Cache::with_owners(|entry| Some(entry.directory()), Entry::policy_name)
+}
+
 /// What all backups remember together between their reconciliations.
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
     /// When the recent probes were started.
     probes: Mutex<Vec<Instant>>,
+    /// The pods with batches that were recently admitted.
+    batches: Mutex<BTreeMap<Key, (Purpose, Instant)>>,
     /// Resource versions of encryption Secrets, and when they were read. Many backups use the same Secret.
     key_versions: Mutex<BTreeMap<(String, String), (String, Instant)>>,
 }
@@ -93,7 +103,7 @@ pub(crate) struct Context<'a> {
     pub events: &'a Recorder,
     pub watched: &'a Watched,
     pub clusters: &'a Cache<EtcdCluster>,
-    pub backups: &'a Cache<EtcdBackup>,
+    pub backups: &'a Cache<Entry>,
     pub memory: &'a Memory,
     /// See [`BackupRuntime::count`].
     pub count_attempt: &'a (dyn Fn(&str) + Sync),
@@ -139,6 +149,7 @@ pub(crate) enum Activity {
     Rejected,
 }
 
+/// `name` is that of the object that is reconciled, or of the directory whose stored backups are.
 pub(crate) struct KubernetesBackups<'a> {
     context: Context<'a>,
     name: &'a str,
@@ -170,11 +181,16 @@ impl<'a> KubernetesBackups<'a> {
         self.context.watched.pods.get(&key).is_some()
     }
 
+    /// Reads an object of this namespace from the API server.
+    pub async fn read_object(&self, name: &str) -> Result<Option<EtcdBackup>, Error> {
+        Ok(self.api.get_opt(name).await?.map(|Decoded(object)| object))
+    }
+
     pub async fn reconcile_backup(&self) -> Result<Option<Duration>, Error> {
         // Read from the API server, not from the cache: the decision creates and deletes objects.
-        match self.api.get_opt(self.name).await? {
-            Some(Decoded(live)) if self.skips_undecodable(&live).await => Ok(Some(RESYNC)),
-            Some(Decoded(live)) => backups::reconcile(self, &live).await,
+        match self.read_object(self.name).await? {
+            Some(live) if self.skips_undecodable(&live).await => Ok(Some(RESYNC)),
+            Some(live) => backups::reconcile(self, &live).await,
             None => Ok(None),
         }
     }
@@ -196,7 +212,7 @@ impl<'a> KubernetesBackups<'a> {
 
     /// The existing pod for a purpose.
     async fn pod(&self, object: &EtcdBackup, purpose: Purpose) -> Result<Option<Pod>, Error> {
-        let found = self.pods.get_opt(&pod::name(self.name, purpose)).await?;
+        let found = self.pods.get_opt(&pod::name(object.backup_name(), purpose)).await?;
         Ok(found.filter(|pod| owns(object, pod)))
     }
 
@@ -206,6 +222,7 @@ impl<'a> KubernetesBackups<'a> {
             if attempt.purpose == Purpose::Take {
                 origin.settings = self.carried_settings(object);
                 origin.last_artifact_bytes = self.last_artifact_bytes(object);
+                origin.earlier_search = (origin.cluster_id).and_then(|id| backups::earlier_search(self, object, id));
             }
             pod::for_attempt(object, attempt, &origin)
         } else {
@@ -347,7 +364,7 @@ impl<'a> KubernetesBackups<'a> {
             "finalizers": finalizers,
         }});
         self.api
-            .patch(self.name, &PatchParams::default(), &Patch::Merge(patch))
+            .patch(object.backup_name(), &PatchParams::default(), &Patch::Merge(patch))
             .await?;
         Ok(())
     }
@@ -361,14 +378,14 @@ impl BackupRuntime for KubernetesBackups<'_> {
         self.context.environment.timestamp()
     }
 
-    fn children(&self, _: &EtcdBackup) -> Vec<Arc<EtcdBackup>> {
-        let is_child = |child: &EtcdBackup| {
-            child
-                .labels()
-                .get(convert::SCHEDULED_BY_LABEL)
-                .is_some_and(|name| name == self.name)
-        };
-        self.context.backups.filter(Some(self.namespace), is_child)
+    fn children(&self, policy: &EtcdBackup) -> Vec<Arc<Entry>> {
+        self.context
+            .backups
+            .of_owner(&Key::new(self.namespace, policy.backup_name()))
+    }
+
+    async fn read(&self, backup: &Summary) -> Result<Option<EtcdBackup>, Error> {
+        self.read_object(&backup.name).await
     }
 
     fn inputs(&self, object: &EtcdBackup) -> Option<JobInputs> {
@@ -386,7 +403,11 @@ impl BackupRuntime for KubernetesBackups<'_> {
     }
 
     fn policy(&self, backup: &EtcdBackup) -> Option<Arc<EtcdBackup>> {
-        self.context.backups.get(&Key::new(self.namespace, &policy_of(backup)?))
+        let entry = self
+            .context
+            .backups
+            .get(&Key::new(self.namespace, backup.policy_name()?))?;
+        entry.as_policy().cloned()
     }
 
     async fn key_version(&self, object: &EtcdBackup) -> Result<String, Error> {
@@ -448,7 +469,7 @@ impl BackupRuntime for KubernetesBackups<'_> {
         written.status = Some(status);
         written.metadata.managed_fields = None;
         self.api
-            .replace_status(self.name, &PostParams::default(), &Decoded(written))
+            .replace_status(object.backup_name(), &PostParams::default(), &Decoded(written))
             .await?;
         Ok(())
     }
@@ -464,7 +485,10 @@ impl BackupRuntime for KubernetesBackups<'_> {
     async fn release(&self, object: &EtcdBackup) -> Result<(), Error> {
         // An object with the finalizer stays, and is released once more.
         if object.metadata.deletion_timestamp.is_none() {
-            return tolerate(self.api.delete(self.name, &pinned(object)).await, &[404, 409]);
+            return tolerate(
+                self.api.delete(object.backup_name(), &pinned(object)).await,
+                &[404, 409],
+            );
         }
         let left: Vec<String> = object
             .finalizers()
@@ -490,7 +514,7 @@ impl BackupRuntime for KubernetesBackups<'_> {
     async fn job(&self, object: &EtcdBackup) -> Result<Option<Job>, Error> {
         let purposes: &[Purpose] = match object.spec.schedule {
             Some(_) => &[Purpose::Record],
-            None => &[Purpose::Take, Purpose::Check, Purpose::Remove],
+            None => &[Purpose::Take, Purpose::Check],
         };
         for &purpose in purposes {
             if let Some(pod) = self.pod(object, purpose).await? {
@@ -513,6 +537,14 @@ impl BackupRuntime for KubernetesBackups<'_> {
             return Ok(None);
         };
         Ok(Some(self.job_of(policy, &pod, Purpose::Probe).await?))
+    }
+
+    async fn batch_jobs(&self, directory: &str) -> Result<Vec<(EtcdBackup, Job)>, Error> {
+        self.jobs_with_batches(directory).await
+    }
+
+    fn admit_batch(&self, first: &Summary, purpose: Purpose) -> bool {
+        self.admit_batch_pod(&first.name, purpose)
     }
 
     fn admit_probe(&self) -> bool {

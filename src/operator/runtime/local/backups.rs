@@ -12,18 +12,20 @@ use super::{Layout, log_event, now, random_uid};
 use crate::api::etcd_backup::{BackupPhase, EtcdBackupStatus, PRUNE};
 use crate::api::events::EventReason;
 use crate::api::status::{ConditionReason, ConditionStatus, ConditionType};
+use crate::api::summary::{BackupView, Entry, Summarizer, Summary};
 use crate::api::{EtcdBackup, convert};
 use crate::backup::artifact::seal::Key;
 use crate::backup::artifact::settings::Settings;
 use crate::backup::continuous::recorder::{self, Recording};
 use crate::backup::continuous::report::{Known, NoReport, Report};
+use crate::backup::jobs::batch;
 use crate::backup::jobs::run::{self, BackupTools, Outcome, SourceCluster};
 use crate::backup::snapshot::trial_restore;
 use crate::backup::storage::location::KEY_FIELD;
 use crate::backup::storage::store;
 use crate::etcd_client::Connections;
 use crate::operator::reconciler::backups::{
-    self, Admission, Attempt, BackupRuntime, Job, JobInputs, JobState, Obstacle, Purpose, lifecycle,
+    self, Admission, Attempt, BackupRuntime, Job, JobInputs, JobState, Obstacle, Purpose, lifecycle, stored,
 };
 use crate::operator::reconciler::runtime::{Error, Event};
 use crate::planner::Timestamp;
@@ -85,7 +87,7 @@ pub fn home(directory: &Path, object: &EtcdBackup) -> Layout {
         .unwrap_or_else(|| standalone(directory))
 }
 
-pub(super) fn file(layout: &Layout, name: &str) -> PathBuf {
+pub fn file(layout: &Layout, name: &str) -> PathBuf {
     layout.file("backups").join(format!("{name}.json"))
 }
 
@@ -142,8 +144,8 @@ fn mark_removed(policy: &mut EtcdBackup) {
     }
 }
 
-/// The file of an object, and whether the task is a probe, which runs beside the object's other task.
-type TaskKey = (PathBuf, bool);
+/// The file of an object, and the purpose of a task that runs beside the object's own.
+type TaskKey = (PathBuf, Option<Purpose>);
 
 struct Task {
     job: Arc<Mutex<Job>>,
@@ -202,6 +204,7 @@ impl LocalBackups {
         for name in clusters.iter().map(String::as_str).chain([STANDALONE]) {
             let layout = Layout::new(&self.directory, name);
             let objects = objects(&layout).map_err(|error| errors.push(error.to_string()));
+            let (summarizer, mut entries) = (Summarizer::default(), Vec::new());
             for object in objects.unwrap_or_default() {
                 // A policy that was removed from the manifest has no schedule any more.
                 let is_written = manifests
@@ -215,12 +218,15 @@ impl LocalBackups {
                     let marked = edit(&layout, &object.name_any(), mark_removed);
                     errors.extend(marked.err().map(|error| error.to_string()));
                 }
-                if is_active
-                    && self.home(&object).root() == layout.root()
-                    && let Err(error) = backups::reconcile(self, &object).await
-                {
-                    errors.push(format!("EtcdBackup {}: {error}", object.name_any()));
+                if is_active && self.home(&object).root() == layout.root() {
+                    if let Err(error) = backups::reconcile(self, &object).await {
+                        errors.push(format!("EtcdBackup {}: {error}", object.name_any()));
+                    }
+                    entries.push(Arc::new(summarizer.entry(object)));
                 }
+            }
+            if let Err(error) = stored::reconcile(self, name, &entries).await {
+                errors.push(format!("the stored backups of {name}: {error}"));
             }
         }
         errors
@@ -254,7 +260,8 @@ impl LocalBackups {
     }
 
     fn task_key(&self, object: &EtcdBackup, purpose: Purpose) -> TaskKey {
-        (self.file(object), purpose == Purpose::Probe)
+        let runs_beside = matches!(purpose, Purpose::Probe | Purpose::CheckAll | Purpose::Remove);
+        (self.file(object), runs_beside.then_some(purpose))
     }
 
     fn job_with(&self, key: &TaskKey) -> Option<Job> {
@@ -322,6 +329,7 @@ fn source(manifests: &Manifests, sources: &Sources, object: &EtcdBackup) -> Resu
             parent: None,
             undecided: Vec::new(),
             settings: None,
+            earlier_search: None,
             endpoints: object.spec.endpoints.clone().unwrap_or_default(),
             connections,
         });
@@ -346,11 +354,16 @@ impl BackupRuntime for LocalBackups {
         now()
     }
 
-    fn children(&self, policy: &EtcdBackup) -> Vec<Arc<EtcdBackup>> {
-        let all = objects(&self.home(policy)).unwrap_or_default().into_iter();
-        all.filter(|child| child.labels().get(convert::SCHEDULED_BY_LABEL) == policy.metadata.name.as_ref())
-            .map(Arc::new)
-            .collect()
+    fn children(&self, policy: &EtcdBackup) -> Vec<Arc<Entry>> {
+        let (all, summarizer) = (objects(&self.home(policy)).unwrap_or_default(), Summarizer::default());
+        let children = all
+            .into_iter()
+            .filter(|child| child.policy_name() == Some(policy.backup_name()));
+        children.map(|child| Arc::new(summarizer.entry(child))).collect()
+    }
+
+    async fn read(&self, backup: &Summary) -> Result<Option<EtcdBackup>, Error> {
+        Ok(files::read_json(&self.file(&backup.settings()))?)
     }
 
     fn inputs(&self, object: &EtcdBackup) -> Option<JobInputs> {
@@ -443,6 +456,20 @@ impl BackupRuntime for LocalBackups {
         Ok(self.job_with(&self.task_key(policy, Purpose::Probe)))
     }
 
+    async fn batch_jobs(&self, directory: &str) -> Result<Vec<(EtcdBackup, Job)>, Error> {
+        let (objects, mut jobs) = (Layout::new(&self.directory, directory).file("backups"), Vec::new());
+        let mut tasks = self.tasks.lock();
+        let is_batch = |(file, purpose): &TaskKey| {
+            file.starts_with(&objects) && matches!(purpose, Some(Purpose::CheckAll | Purpose::Remove))
+        };
+        // A job ends with its object, whose file a user can delete.
+        tasks.retain(|key, _| !is_batch(key) || key.0.exists());
+        for ((file, _), task) in tasks.iter().filter(|(key, _)| is_batch(key)) {
+            jobs.extend(files::read_json(file)?.map(|first| (first, task.job.lock().clone())));
+        }
+        Ok(jobs)
+    }
+
     async fn obstacle(&self, object: &EtcdBackup, purpose: Purpose) -> Result<Option<Obstacle>, Error> {
         Ok(match self.manifests().location(&object.spec.destination) {
             Err(error @ store::Error::Secret { field: KEY_FIELD, .. }) => {
@@ -477,10 +504,11 @@ impl BackupRuntime for LocalBackups {
         let (location, source) = (self.manifests().location(&object.spec.destination), self.source(object));
         let source = source.map(|source| SourceCluster {
             settings: self.settings(object),
+            earlier_search: (source.cluster_id).and_then(|id| backups::earlier_search(self, object, id)),
             ..source
         });
         let (object, purpose, shared) = (object.clone(), attempt.purpose, Arc::clone(&job));
-        let key = self.task_key(&object, purpose);
+        let (key, batch) = (self.task_key(&object, purpose), Arc::clone(&attempt.batch));
         let recording = (purpose == Purpose::Record).then(|| Arc::new(self.recording(&object)));
         let recorder = recording.clone();
 
@@ -501,7 +529,7 @@ impl BackupRuntime for LocalBackups {
                     (Purpose::Take | Purpose::Record, _) => Outcome::failure("no member is healthy", true),
                     (Purpose::Check, _) => run::check(&object, location).await,
                     (Purpose::Probe, _) => run::probe(&object, location, &tools.spool).await,
-                    (Purpose::Remove, _) => run::remove(&object, location).await,
+                    (Purpose::CheckAll | Purpose::Remove, _) => batch::run(&object.spec, location, &batch).await,
                 }
             };
             let outcome = AssertUnwindSafe(work).catch_unwind().await;

@@ -103,10 +103,12 @@ impl KnownStore {
     pub fn claims(&self, request: &Request) -> Inventory {
         let mut branches: BTreeMap<ClusterId, Branch> = BTreeMap::new();
         let mut windows = self.windows.clone();
+        let mut by_revision: BTreeMap<i64, Vec<&StoredBackup>> = BTreeMap::new();
         for backup in &self.backups {
             let Snapshot { revision, taken, .. } = backup.snapshot;
             let branch = extend(&mut branches, backup.cluster_id, (taken, taken), revision);
             branch.has_snapshots = true;
+            by_revision.entry(revision).or_default().push(backup);
             if backup.is_verified {
                 branch.verified_revision = branch.verified_revision.max(revision);
             }
@@ -126,13 +128,21 @@ impl KnownStore {
             }
         }
 
-        for window in &windows {
+        let all = Vec::from_iter(&self.backups);
+        for (index, window) in windows.iter().enumerate() {
             let Some(id) = window.cluster_id else { continue };
             let branch = extend(&mut branches, id, (window.from, window.to), window.last);
             branch.verified_revision = branch.verified_revision.max(window.last);
             let Request::State(target) = *request else { continue };
             if target == Target::Latest || window.contains(target) {
-                branch.routes.extend(self.claimed_route(window, target));
+                // Every snapshot has a window, so a search among all would take quadratic time.
+                let is_of_snapshot = index >= self.windows.len();
+                let candidates = if is_of_snapshot {
+                    &by_revision[&window.last]
+                } else {
+                    &all
+                };
+                branch.routes.extend(self.claimed_route(window, target, candidates));
             } else {
                 branch.nearest.push(window.clone());
             }
@@ -151,7 +161,7 @@ impl KnownStore {
 
     /// The route to a target in a window, according to the status. It starts at the newest usable snapshot before the
     /// target. `window.base` names the backup with which the window starts.
-    fn claimed_route(&self, window: &Window, target: Target) -> Option<Route> {
+    fn claimed_route(&self, window: &Window, target: Target, candidates: &[&StoredBackup]) -> Option<Route> {
         let revision = match target {
             Target::Revision(revision) => revision,
             Target::Latest | Target::Time(_) => window.last,
@@ -166,11 +176,11 @@ impl KnownStore {
                 && backup.is_verified
                 && (backup.snapshot.backup == window.base || precedes(&backup.snapshot))
         };
-        let bases: Vec<&StoredBackup> = self.backups.iter().filter(is_base).collect();
-        let snapshot = match bases.iter().rfind(|backup| backup.defect.is_none()) {
+        let bases = || candidates.iter().copied().filter(is_base);
+        let snapshot = match bases().rfind(|backup| backup.defect.is_none()) {
             Some(backup) => backup.snapshot.clone(),
             // The window's own base is known to have a defect, and no other snapshot can replace it.
-            None if bases.iter().any(|backup| backup.snapshot.backup == window.base) => return None,
+            None if bases().any(|backup| backup.snapshot.backup == window.base) => return None,
             // The base has no `EtcdBackup` if the cluster was recreated from its store, so the window describes it.
             None => Snapshot {
                 backup: window.base.clone(),

@@ -326,6 +326,30 @@ pub(super) fn retention(facts: &Facts) -> Finding {
     finding(section, check, Verdict::Warn, problems.join("; "), fix)
 }
 
+/// Warns of backups that have outlived their retention, because no policy knows them.
+pub(super) fn unexpired_backups(facts: &Facts) -> Option<Finding> {
+    let (section, check) = (Section::Security, "old backups expire");
+    let found = match facts.unexpired.as_ref()? {
+        Ok(found) => found,
+        Err(why) => return Some(unseen(section, check, why, "run this command with --unexpired-backups")),
+    };
+    let size = found
+        .iter()
+        .map(|backup| backup.size_bytes)
+        .fold(0, u64::saturating_add);
+    Some(finding(
+        section,
+        check,
+        if found.is_empty() { Verdict::Pass } else { Verdict::Warn },
+        format!(
+            "{} backups of an earlier cluster or policy, with {}, are beyond the retention",
+            found.len(),
+            crate::cli::commands::table::bytes(size)
+        ),
+        "no policy deletes them: list them with --unexpired-backups, and delete those that you do not need",
+    ))
+}
+
 /// Warns if the same manifests would ignore the cluster's backups after a loss.
 pub(super) fn empty_start(facts: &Facts) -> Option<Finding> {
     let policy = facts.backups.policies.first()?;

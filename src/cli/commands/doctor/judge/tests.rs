@@ -153,6 +153,7 @@ fn healthy() -> Facts {
     };
     Facts {
         unused_credentials: None,
+        unexpired: None,
         difference: None,
         verified: Default::default(),
         name: "db".to_owned(),

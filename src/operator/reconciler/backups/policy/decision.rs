@@ -14,6 +14,7 @@
 use crate::api::etcd_backup::{BackupPhase, EtcdBackupStatus};
 use crate::api::schedule::rfc3339;
 use crate::api::status::{ConditionReason, ConditionStatus, ConditionType};
+use crate::api::summary::{BackupView, Entry};
 use crate::api::{EtcdBackup, convert, decode};
 use crate::operator::reconciler::backups::lifecycle::set_condition;
 use crate::operator::reconciler::backups::recorder::overdue_report;
@@ -33,7 +34,7 @@ const UNTRIED: &str = "backups are scheduled, but none has been taken with these
 pub(super) struct Facts<'a> {
     object: &'a EtcdBackup,
     policy: &'a Policy,
-    children: &'a [Arc<EtcdBackup>],
+    children: &'a [Arc<Entry>],
     /// The children that are not being pruned.
     pub runs: Vec<Run>,
     inputs: JobInputs,
@@ -46,12 +47,12 @@ impl<'a> Facts<'a> {
     pub fn new(
         object: &'a EtcdBackup,
         policy: &'a Policy,
-        children: &'a [Arc<EtcdBackup>],
+        children: &'a [Arc<Entry>],
         inputs: JobInputs,
         obstacle: Option<Obstacle>,
         now: Timestamp,
     ) -> Facts<'a> {
-        let runs: Vec<Run> = children.iter().filter_map(|child| convert::run(child)).collect();
+        let runs: Vec<Run> = children.iter().filter_map(|child| child.run()).collect();
         let due = backup::plan(policy, &runs, inputs.created, now);
         Facts {
             object,
@@ -117,7 +118,7 @@ impl<'a> Facts<'a> {
         let next = convert::child(self.object, &self.policy.name, self.now);
         self.children
             .iter()
-            .all(|child| child.spec != next.spec)
+            .all(|child| *child.backup_spec() != next.spec)
             .then_some(next)
     }
 
@@ -236,9 +237,8 @@ impl<'a> Facts<'a> {
         let is_expected = |reason: &str| self.inputs.is_hibernating && reason == ConditionReason::NoSource.name();
         let mut counted = self.children.to_vec();
         counted.retain(|child| {
-            !child
-                .condition(ConditionType::Ready)
-                .is_some_and(|ready| is_expected(&ready.reason))
+            let ready = child.whole().and_then(|child| child.condition(ConditionType::Ready));
+            !ready.is_some_and(|ready| is_expected(&ready.reason))
         });
 
         backup_problem(&counted)
@@ -250,7 +250,7 @@ impl<'a> Facts<'a> {
 }
 
 /// Whether the backups of a policy are all from before the last restore, or in another destination.
-fn lacks_current_backup(policy: &EtcdBackup, children: &[Arc<EtcdBackup>], inputs: &JobInputs) -> bool {
+fn lacks_current_backup(policy: &EtcdBackup, children: &[Arc<Entry>], inputs: &JobInputs) -> bool {
     if inputs.voters.is_empty() {
         return false;
     }
@@ -258,18 +258,20 @@ fn lacks_current_backup(policy: &EtcdBackup, children: &[Arc<EtcdBackup>], input
         return false;
     };
     let destination = convert::child(policy, "", Timestamp(0)).spec.destination;
-    let stored: Vec<_> = children
-        .iter()
-        .filter_map(|child| Some((child, convert::fingerprint(child)?)))
-        .collect();
-    let has_current = stored.iter().any(|(child, stored)| {
-        stored.cluster_id == Some(cluster_id) && child.spec.destination.is_same_place(&destination)
+    let stored = || {
+        children
+            .iter()
+            .rev()
+            .filter_map(|child| Some((child, child.fingerprint()?)))
+    };
+    let has_current = stored().any(|(child, stored)| {
+        stored.cluster_id == Some(cluster_id) && child.backup_spec().destination.is_same_place(&destination)
     });
     let has_discarded_data = inputs
         .restored
         .as_ref()
         .is_some_and(|restored| restored.warning.is_some());
-    !has_current && (has_discarded_data || !stored.is_empty())
+    !has_current && (has_discarded_data || stored().next().is_some())
 }
 
 /// The replacement of a backup that is waiting with other settings than its policy has now. The spec of a backup is
@@ -294,21 +296,22 @@ pub(super) fn successor(policy: &EtcdBackup, child: &EtcdBackup) -> Option<EtcdB
 }
 
 /// The condition reason and the message if the newest backup that has a result or an obstacle did not succeed.
-fn backup_problem(children: &[Arc<EtcdBackup>]) -> Option<(&str, String)> {
+fn backup_problem(children: &[Arc<Entry>]) -> Option<(&str, String)> {
     let runs = children.iter().filter_map(|child| {
-        let run = convert::run(child)?;
-        let unready = child
-            .condition(ConditionType::Ready)
-            .filter(|ready| ready.is_false() && ready.reason != ConditionReason::Queued);
-        (!run.phase.open() || unready.is_some()).then_some((run, unready))
+        let (phase, scheduled) = child.progress()?;
+        let ready = child.whole().and_then(|child| child.condition(ConditionType::Ready));
+        let unready = ready.filter(|ready| ready.is_false() && ready.reason != ConditionReason::Queued);
+        (!phase.open() || unready.is_some()).then_some((scheduled, child, unready))
     });
-    let (run, unready) = runs.max_by_key(|(run, _)| run.scheduled)?;
+    let (_, child, unready) = runs.max_by_key(|(scheduled, ..)| *scheduled)?;
+    let run = child.run()?;
     let reason = match unready {
         _ if run.phase == Phase::Completed => return None,
         Some(unready) if run.phase.open() && unready.reason != ConditionReason::Retrying => &unready.reason,
         _ => ConditionReason::LastBackupFailed.name(),
     };
-    let why = unready.map_or("see its status", |unready| &unready.message);
+    let why = unready.map(|unready| &unready.message).or(run.problem.as_ref());
+    let why = why.map_or("see its status", String::as_str);
     Some((reason, format!("backup {}: {why}", run.name)))
 }
 
@@ -324,26 +327,29 @@ mod tests {
     }
 
     /// `unready` is the reason of `Ready=False`.
-    fn child(tick: u64, phase: BackupPhase, unready: Option<&str>) -> Arc<EtcdBackup> {
+    fn child(tick: u64, phase: BackupPhase, unready: Option<&str>) -> Arc<Entry> {
         let mut child = convert::child(&policy("old"), "b", Timestamp(tick));
         let status = child.status.get_or_insert_default();
         status.phase = Some(phase);
         if let Some(reason) = unready {
             set_condition(status, "Ready", ConditionStatus::False, reason, "why", Timestamp(0));
         }
-        Arc::new(child)
+        Arc::new(child.into())
     }
 
     #[test]
     fn only_a_waiting_backup_with_other_settings_is_replaced() {
-        let waiting = child(7, BackupPhase::Pending, Some("SecretMissing"));
+        let waiting = child(7, BackupPhase::Pending, Some("SecretMissing")).settings();
         assert_eq!(successor(&policy("old"), &waiting), None);
         let new = successor(&policy("new"), &waiting).unwrap();
         assert_eq!(new.spec.destination, policy("new").spec.destination);
         assert_eq!(convert::run(&new).unwrap().scheduled, Timestamp(7));
         for phase in [BackupPhase::Running, BackupPhase::Completed, BackupPhase::Unusable] {
             assert_eq!(
-                successor(&policy("new"), &child(7, phase, Some(ConditionReason::Retrying.name()))),
+                successor(
+                    &policy("new"),
+                    &child(7, phase, Some(ConditionReason::Retrying.name())).settings()
+                ),
                 None
             );
         }
@@ -375,7 +381,7 @@ mod tests {
     struct Case {
         object: EtcdBackup,
         policy: Policy,
-        children: Vec<Arc<EtcdBackup>>,
+        children: Vec<Arc<Entry>>,
         cluster_id: ClusterId,
         is_hibernating: bool,
         obstacle: Option<Obstacle>,
@@ -429,11 +435,12 @@ mod tests {
         }
     }
 
-    fn stored(minute: u64) -> Arc<EtcdBackup> {
+    fn stored(minute: u64) -> Arc<Entry> {
         let mut child = convert::child(&policy("old"), &format!("b{minute}"), Timestamp(minute * MINUTE));
-        let status = "{phase: Completed, artifact: {uri: u, sizeBytes: 1, checksum: c, revision: 1, clusterID: c1}}";
+        let status = "{phase: Completed, artifact: {uri: u, sizeBytes: 1, checksum: c, revision: 1, clusterID: c1, \
+            store: {key: k}}}";
         child.status = serde_yaml::from_str(status).unwrap();
-        Arc::new(child)
+        Arc::new(child.into())
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The objects of one kind as a watch last reported them, indexed by cluster.
+//! The objects of one kind as a watch last reported them, indexed by cluster and by owner.
 
 use kube::ResourceExt;
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -38,13 +38,29 @@ impl fmt::Display for Key {
 /// Clones share their content.
 pub struct Cache<V>(Arc<RwLock<Content<V>>>);
 
+/// Returns the name under which an object is indexed.
+type Index<V> = fn(&V) -> Option<&str>;
+
+const BY_CLUSTER: usize = 0;
+const BY_OWNER: usize = 1;
+
 struct Content<V> {
-    /// With their resource versions.
-    objects: BTreeMap<Key, (String, Arc<V>)>,
-    /// Object names by cluster.
-    by_cluster: BTreeMap<Key, Vec<String>>,
-    cluster_of: fn(&V) -> Option<&String>,
+    namespaces: BTreeMap<String, Namespace<V>>,
+    indexes: [Index<V>; 2],
     is_synced: bool,
+}
+
+/// There may be hundreds of thousands of objects, so each name is stored once.
+struct Namespace<V> {
+    objects: BTreeMap<Arc<str>, Slot<V>>,
+    indexed: [BTreeMap<String, BTreeSet<Arc<str>>>; 2],
+}
+
+struct Slot<V> {
+    version: Box<str>,
+    object: Arc<V>,
+    /// It has been reported since the last list began.
+    is_listed: bool,
 }
 
 impl<V> Clone for Cache<V> {
@@ -67,11 +83,15 @@ impl<V> fmt::Debug for Cache<V> {
 
 impl<V> Cache<V> {
     /// `cluster_of` returns the name of the cluster that an object belongs to.
-    pub fn indexed(cluster_of: fn(&V) -> Option<&String>) -> Cache<V> {
+    pub fn indexed(cluster_of: Index<V>) -> Cache<V> {
+        Cache::with_owners(cluster_of, |_| None)
+    }
+
+    /// `owner_of` returns the name of the `EtcdBackup` that an object belongs to.
+    pub fn with_owners(cluster_of: Index<V>, owner_of: Index<V>) -> Cache<V> {
         Cache(Arc::new(RwLock::new(Content {
-            objects: BTreeMap::new(),
-            by_cluster: BTreeMap::new(),
-            cluster_of,
+            namespaces: BTreeMap::new(),
+            indexes: [cluster_of, owner_of],
             is_synced: false,
         })))
     }
@@ -94,12 +114,12 @@ impl<V> Cache<V> {
     }
 
     pub fn get(&self, key: &Key) -> Option<Arc<V>> {
-        self.read().objects.get(key).map(|(_, object)| Arc::clone(object))
+        self.read().slot(key).map(|slot| Arc::clone(&slot.object))
     }
 
     /// The resource version of an object.
     pub fn version(&self, key: &Key) -> Option<String> {
-        self.read().objects.get(key).map(|(version, _)| version.clone())
+        self.read().slot(key).map(|slot| slot.version.to_string())
     }
 
     /// Sorted by namespace and name.
@@ -110,27 +130,64 @@ impl<V> Cache<V> {
     /// The matching objects of a namespace, or of all.
     pub fn filter(&self, namespace: Option<&str>, matches: impl Fn(&V) -> bool) -> Vec<Arc<V>> {
         let content = self.read();
-        let objects = content.in_namespace(namespace).map(|(_, object)| object);
-        objects.filter(|object| matches(object)).cloned().collect()
+        let slots = content
+            .in_scope(namespace)
+            .flat_map(|(_, found)| found.objects.values());
+        let matching = slots.filter(|slot| matches(&slot.object));
+        matching.map(|slot| Arc::clone(&slot.object)).collect()
     }
 
     /// Sorted by name.
     pub fn of_cluster(&self, cluster: &Key) -> Vec<Arc<V>> {
+        self.look_up(BY_CLUSTER, cluster)
+    }
+
+    /// Sorted by name.
+    pub fn of_owner(&self, owner: &Key) -> Vec<Arc<V>> {
+        self.look_up(BY_OWNER, owner)
+    }
+
+    fn look_up(&self, index: usize, key: &Key) -> Vec<Arc<V>> {
         let content = self.read();
-        let names = content.by_cluster.get(cluster).into_iter().flatten();
-        let objects = names.filter_map(|name| content.objects.get(&Key::new(&cluster.namespace, name)));
-        objects.map(|(_, object)| Arc::clone(object)).collect()
+        let Some(namespace) = content.namespaces.get(&key.namespace) else {
+            return Vec::new();
+        };
+        let names = namespace.indexed[index].get(&key.name).into_iter().flatten();
+        let slots = names.filter_map(|name| namespace.objects.get(name));
+        slots.map(|slot| Arc::clone(&slot.object)).collect()
+    }
+
+    /// The clusters that have objects.
+    pub fn clusters(&self) -> Vec<Key> {
+        self.read().index_keys(BY_CLUSTER)
+    }
+
+    /// The owners that have objects.
+    pub fn owners(&self) -> Vec<Key> {
+        self.read().index_keys(BY_OWNER)
     }
 
     /// Returns the previous object.
     pub fn insert(&self, key: Key, version: String, object: Arc<V>) -> Option<Arc<V>> {
         let mut content = self.write();
-        let before = content.remove(&key);
-        if let Some(cluster) = (content.cluster_of)(&object) {
-            let names = content.by_cluster.entry(Key::new(&key.namespace, cluster)).or_default();
-            names.insert(names.partition_point(|name| *name < key.name), key.name.clone());
+        let (before, indexes) = (content.remove(&key), content.indexes);
+        let namespace = content.namespaces.entry(key.namespace).or_insert_with(|| Namespace {
+            objects: BTreeMap::new(),
+            indexed: Default::default(),
+        });
+
+        let name: Arc<str> = key.name.into();
+        for (index, names) in indexes.iter().zip(&mut namespace.indexed) {
+            if let Some(value) = index(&object) {
+                names.entry(value.to_owned()).or_default().insert(Arc::clone(&name));
+            }
         }
-        content.objects.insert(key, (version, object));
+        let slot = Slot {
+            version: version.into(),
+            object,
+            is_listed: true,
+        };
+        namespace.objects.insert(name, slot);
         before
     }
 
@@ -138,11 +195,33 @@ impl<V> Cache<V> {
         self.write().remove(key)
     }
 
-    /// Removes and returns the objects of a namespace (or of all) that are not in `seen`.
-    pub fn retain(&self, namespace: Option<&str>, seen: &BTreeSet<Key>) -> Vec<(Key, Arc<V>)> {
+    /// Call it when a list of a namespace, or of all, begins.
+    pub fn begin_list(&self, namespace: Option<&str>) {
+        for (name, found) in &mut self.write().namespaces {
+            if namespace.is_none_or(|namespace| namespace == name) {
+                found.objects.values_mut().for_each(|slot| slot.is_listed = false);
+            }
+        }
+    }
+
+    /// Notes that an object exists. Returns whether the cache has this version of it.
+    pub fn confirm(&self, key: &Key, version: &str) -> bool {
         let mut content = self.write();
-        let keys = content.in_namespace(namespace).map(|(key, _)| key);
-        let gone: Vec<Key> = keys.filter(|key| !seen.contains(key)).cloned().collect();
+        let namespace = content.namespaces.get_mut(&key.namespace);
+        let slot = namespace.and_then(|namespace| namespace.objects.get_mut(key.name.as_str()));
+        slot.is_some_and(|slot| {
+            slot.is_listed = true;
+            *slot.version == *version
+        })
+    }
+
+    /// Removes and returns the objects that were neither confirmed nor inserted since [`Cache::begin_list`].
+    pub fn end_list(&self, namespace: Option<&str>) -> Vec<(Key, Arc<V>)> {
+        let mut content = self.write();
+        let gone = Vec::from_iter(content.in_scope(namespace).flat_map(|(namespace, found)| {
+            let unlisted = found.objects.iter().filter(|(_, slot)| !slot.is_listed);
+            unlisted.map(|(name, _)| Key::new(namespace, name))
+        }));
         let removed = gone
             .into_iter()
             .filter_map(|key| content.remove(&key).map(|object| (key, object)));
@@ -159,22 +238,35 @@ impl<V: ResourceExt> Cache<V> {
 }
 
 impl<V> Content<V> {
-    fn in_namespace<'a>(&'a self, namespace: Option<&'a str>) -> impl Iterator<Item = (&'a Key, &'a Arc<V>)> {
-        let objects = self.objects.range(Key::new(namespace.unwrap_or_default(), "")..);
-        objects
-            .take_while(move |(key, _)| namespace.is_none_or(|namespace| key.namespace == namespace))
-            .map(|(key, (_, object))| (key, object))
+    fn slot(&self, key: &Key) -> Option<&Slot<V>> {
+        self.namespaces.get(&key.namespace)?.objects.get(key.name.as_str())
+    }
+
+    fn in_scope<'a>(&'a self, scope: Option<&'a str>) -> impl Iterator<Item = (&'a String, &'a Namespace<V>)> {
+        let following = self.namespaces.range(scope.unwrap_or_default().to_owned()..);
+        following.take_while(move |(name, _)| scope.is_none_or(|scope| scope == *name))
+    }
+
+    fn index_keys(&self, index: usize) -> Vec<Key> {
+        let all = self.namespaces.iter();
+        all.flat_map(|(namespace, found)| found.indexed[index].keys().map(|name| Key::new(namespace, name)))
+            .collect()
     }
 
     fn remove(&mut self, key: &Key) -> Option<Arc<V>> {
-        let (_, object) = self.objects.remove(key)?;
-        if let Some(cluster) = (self.cluster_of)(&object).map(|name| Key::new(&key.namespace, name))
-            && let Some(names) = self.by_cluster.get_mut(&cluster)
-        {
-            names.retain(|name| *name != key.name);
-            if names.is_empty() {
-                self.by_cluster.remove(&cluster);
+        let namespace = self.namespaces.get_mut(&key.namespace)?;
+        let object = namespace.objects.remove(key.name.as_str())?.object;
+        for (index, indexed) in self.indexes.iter().zip(&mut namespace.indexed) {
+            if let Some(value) = index(&object)
+                && let Some(names) = indexed.get_mut(value)
+                && names.remove(key.name.as_str())
+                && names.is_empty()
+            {
+                indexed.remove(value);
             }
+        }
+        if namespace.objects.is_empty() {
+            self.namespaces.remove(&key.namespace);
         }
         Some(object)
     }
@@ -186,7 +278,7 @@ mod tests {
 
     /// Each object is its name and its cluster.
     fn cache(objects: &[(&str, &str, &str)]) -> Cache<(String, String)> {
-        let cache: Cache<(String, String)> = Cache::indexed(|(_, cluster)| Some(cluster));
+        let cache: Cache<(String, String)> = Cache::indexed(|(_, cluster)| Some(cluster.as_str()));
         for (namespace, name, cluster) in objects {
             let object = Arc::new(((*name).to_owned(), (*cluster).to_owned()));
             cache.insert(Key::new(namespace, name), String::new(), object);
@@ -197,11 +289,14 @@ mod tests {
     #[test]
     fn a_relist_removes_objects_of_its_namespace_only() {
         let cache = cache(&[("a", "x", "db"), ("a", "y", "db"), ("b", "x", "db")]);
-        let gone = cache.retain(Some("a"), &BTreeSet::from([Key::new("a", "y")]));
+        cache.begin_list(Some("a"));
+        assert!(cache.confirm(&Key::new("a", "y"), "") && !cache.confirm(&Key::new("a", "z"), ""));
+        let gone = cache.end_list(Some("a"));
         assert_eq!(gone.iter().map(|(key, _)| key.to_string()).collect::<Vec<_>>(), ["a/x"]);
         assert_eq!(cache.filter(Some("b"), |_| true).len(), 1);
-        assert_eq!(cache.retain(None, &BTreeSet::new()).len(), 2);
-        assert!(cache.all().is_empty() && cache.read().by_cluster.is_empty());
+        cache.begin_list(None);
+        assert_eq!(cache.end_list(None).len(), 2);
+        assert!(cache.all().is_empty() && cache.clusters().is_empty());
     }
 
     #[test]

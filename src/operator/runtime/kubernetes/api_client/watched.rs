@@ -8,8 +8,8 @@
 //! 3. Without watches, as in a preview, no cache is synced and nothing is read from them.
 
 use super::cache::{Cache, Key};
-use crate::api::EtcdCluster;
 use crate::api::status::ClusterPhase;
+use crate::api::{EtcdBackup, EtcdCluster};
 use crate::operator::runtime::kubernetes::names::CLUSTER;
 use crate::operator::runtime::kubernetes::objects::pods;
 use crate::system::clock::{self, Instant};
@@ -54,8 +54,8 @@ impl Default for Watched {
         ];
         let versions = BTreeMap::from(kinds.map(|kind| (kind.into_owned(), Cache::default())));
         Watched {
-            pods: Cache::indexed(|pod| pod.labels().get(CLUSTER)),
-            claims: Cache::indexed(|claim| claim.labels().get(CLUSTER)),
+            pods: Cache::with_owners(|pod| pod.labels().get(CLUSTER).map(String::as_str), owning_backup),
+            claims: Cache::indexed(|claim| claim.labels().get(CLUSTER).map(String::as_str)),
             nodes: Cache::default(),
             terminating_volumes: Cache::default(),
             versions: versions.into(),
@@ -116,6 +116,12 @@ impl Watched {
         };
         status.ready_replicas < status.replicas.max(desired) || own.any(|member| !serves(&member.name))
     }
+}
+
+/// The name of the `EtcdBackup` for which a pod runs a job.
+pub fn owning_backup(pod: &Pod) -> Option<&str> {
+    let mut owners = pod.owner_references().iter();
+    Some(&owners.find(|owner| owner.kind == EtcdBackup::kind(&()))?.name)
 }
 
 /// Whether the watches select this object.

@@ -1,11 +1,12 @@
 //! What the pod of a backup shows about its job. Pure.
 
-use super::pod::{ATTEMPT, BASIS};
+use super::pod::{self, ATTEMPT, BASIS};
 use crate::backup::jobs::run::Outcome;
 use crate::operator::reconciler::backups::{Attempt, Job, JobState, Purpose};
 use crate::operator::runtime::kubernetes::jobs::{JobFailure, Progress};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
+use std::sync::Arc;
 
 /// Converts a pod and its progress to the job that the reconciler sees. `is_outdated` returns whether the pod's
 /// settings have changed since its creation, and is called only for a pod that cannot start.
@@ -16,6 +17,7 @@ pub fn job(pod: &Pod, purpose: Purpose, progress: Progress, is_outdated: impl Fn
         // Attempts count from 1, so a pod without a number matches none of them.
         number: number.unwrap_or(0),
         input_hash: pod.annotations().get(BASIS).cloned().unwrap_or_default(),
+        batch: Arc::new(pod::batch_of(pod)),
     };
 
     let retryable = true;

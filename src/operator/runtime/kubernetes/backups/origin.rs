@@ -4,6 +4,7 @@ use super::login::LoginSource;
 use super::pod::Origin;
 use super::{KubernetesBackups, cluster_of, policy_of};
 use crate::api::parts::NameRef;
+use crate::api::summary::BackupView;
 use crate::api::{EtcdBackup, EtcdCluster, convert};
 use crate::backup::artifact::settings::Settings;
 use crate::operator::reconciler::backups::{JobInputs, Obstacle};
@@ -49,6 +50,7 @@ impl KubernetesBackups<'_> {
             site: self.context.settings.site.get().cloned(),
             undecided: Vec::new(),
             settings: None,
+            earlier_search: None,
             parent: None,
             tls_secret: object
                 .spec
@@ -176,25 +178,21 @@ impl KubernetesBackups<'_> {
     /// The encoded settings that a backup carries.
     pub(super) fn carried_settings(&self, backup: &EtcdBackup) -> Option<String> {
         let cluster = self.context.clusters.get(&cluster_of(backup)?)?;
-        let policies = self
-            .context
-            .backups
-            .filter(Some(self.namespace), |other| other.spec.schedule.is_some());
-        Settings::of(&cluster.spec, backup, policies.iter().map(|policy| &**policy))?.encode()
+        let all = self.context.backups.of_cluster(&cluster_of(backup)?);
+        let policies = all.iter().filter_map(|entry| entry.as_policy());
+        Settings::of(&cluster.spec, backup, policies.map(|policy| &**policy))?.encode()
     }
 
     /// See [`Origin::last_artifact_bytes`].
     pub(super) fn last_artifact_bytes(&self, backup: &EtcdBackup) -> Option<i64> {
-        let cluster = backup.spec.cluster_ref.as_ref()?;
-        let similar = self.context.backups.filter(Some(self.namespace), |other| {
-            other.is_of(&cluster.name)
-                && other.spec.compression == backup.spec.compression
-                && other.artifact().is_some()
+        let all = self.context.backups.of_cluster(&cluster_of(backup)?);
+        let similar = all.iter().filter(|other| {
+            other.summary().is_some()
+                && other.cluster_name() == backup.cluster_name()
+                && other.backup_spec().compression == backup.spec.compression
         });
-        let newest = similar
-            .iter()
-            .max_by_key(|other| other.metadata.creation_timestamp.clone())?;
-        Some(newest.artifact()?.size_bytes)
+        let newest = similar.max_by_key(|other| other.created())?;
+        i64::try_from(newest.summary()?.size_bytes).ok()
     }
 
     /// Pull secrets for the operator's image.

@@ -6,9 +6,11 @@
 use super::login::LoginSource;
 use crate::api::EtcdBackup;
 use crate::api::etcd_backup::{Compression, Verify};
-pub use crate::api::keys::{ATTEMPT, BACKUP_LABEL, BASIS, READER_LABEL};
+pub use crate::api::keys::{ATTEMPT, BACKUP_LABEL, BASIS, BATCH_OF, READER_LABEL};
 use crate::api::parts::NameRef;
+use crate::api::summary::BackupView;
 use crate::backup::continuous::backlog;
+use crate::backup::jobs::batch::Batch;
 use crate::backup::jobs::mounts;
 use crate::backup::jobs::pod::TLS;
 use crate::operator::reconciler::backups::{Attempt, Purpose};
@@ -16,7 +18,7 @@ use crate::operator::runtime::kubernetes::api_client::reader::is_object_name;
 use crate::operator::runtime::kubernetes::jobs::{self, JobPod, StoreAccess};
 use crate::planner::ClusterId;
 use crate::planner::resources::short_hash;
-use k8s_openapi::api::core::v1::VolumeMount;
+use k8s_openapi::api::core::v1::{Pod, VolumeMount};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::{Resource, ResourceExt};
 use std::collections::BTreeMap;
@@ -29,6 +31,7 @@ const READER_LIFETIME: Duration = Duration::from_secs(3 * 3600);
 const TRIAL_LOG_BYTES: u64 = 128 << 20;
 /// The deadline of a pod is this long after its timeout.
 const DEADLINE_GRACE: Duration = Duration::from_secs(60);
+const BATCH_FLAG: &str = "--batch=";
 
 /// The cluster that a backup is read from.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -48,6 +51,8 @@ pub struct Origin {
     pub undecided: Vec<u64>,
     /// See [`Settings::encode`](crate::backup::artifact::settings::Settings::encode).
     pub settings: Option<String>,
+    /// See [`SourceCluster::earlier_search`](crate::backup::jobs::run::SourceCluster::earlier_search).
+    pub earlier_search: Option<String>,
     /// Secret with the client certificate.
     pub tls_secret: Option<String>,
     pub login: Option<LoginSource>,
@@ -61,7 +66,8 @@ pub fn name(backup: &str, purpose: Purpose) -> String {
     let suffix = match purpose {
         Purpose::Take => "backup",
         Purpose::Check => "check",
-        Purpose::Remove => "remove",
+        Purpose::CheckAll => "check-all",
+        Purpose::Remove => "remover",
         Purpose::Record => "recorder",
         Purpose::Probe => "probe",
     };
@@ -82,11 +88,17 @@ pub fn name(backup: &str, purpose: Purpose) -> String {
 /// The pod for one attempt at a job of `object`. `origin` describes the cluster that it reads from.
 pub fn for_attempt(object: &EtcdBackup, attempt: &Attempt, origin: &Origin) -> JobPod {
     let mut job = on_store(object, name(&object.name_any(), attempt.purpose), origin);
-    job.arguments = arguments(object, attempt.purpose, origin);
+    job.arguments = arguments(object, attempt, origin);
     let annotations = job.metadata.annotations.get_or_insert_default();
     annotations.insert(ATTEMPT.into(), attempt.number.to_string());
     if !attempt.input_hash.is_empty() {
         annotations.insert(BASIS.into(), attempt.input_hash.clone());
+    }
+
+    if !attempt.batch.items.is_empty() {
+        annotations.insert(BATCH_OF.into(), object.directory().to_owned());
+        job.lifetime = Some(attempt.batch.time_limit(&object.spec).saturating_add(DEADLINE_GRACE));
+        return job;
     }
 
     if let Some(secret) = &origin.tls_secret {
@@ -125,6 +137,13 @@ pub fn for_attempt(object: &EtcdBackup, attempt: &Attempt, origin: &Origin) -> J
     let timeout = crate::system::clock::scaled_to_size(timeout, bytes.map_or(0, i64::unsigned_abs));
     job.lifetime = Some(timeout.saturating_add(DEADLINE_GRACE));
     job
+}
+
+/// The batch that a pod works on. It must not be from the cache, which keeps no arguments.
+pub fn batch_of(pod: &Pod) -> Batch {
+    let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
+    let arguments = containers.flat_map(|container| container.args.iter().flatten());
+    Batch::decode(arguments.filter_map(|argument| argument.strip_prefix(BATCH_FLAG))).unwrap_or_default()
 }
 
 /// The space for the snapshot of a database, and for the second file that the backup makes of it.
@@ -199,14 +218,15 @@ fn on_store(object: &EtcdBackup, name: String, origin: &Origin) -> JobPod {
 }
 
 /// The command line of a job. The pod cannot call the API server, so it gets a reduced copy of `object` as JSON.
-fn arguments(object: &EtcdBackup, purpose: Purpose, origin: &Origin) -> Vec<String> {
+fn arguments(object: &EtcdBackup, attempt: &Attempt, origin: &Origin) -> Vec<String> {
+    let purpose = attempt.purpose;
     let mut passed = EtcdBackup::new(&object.name_any(), object.spec.clone());
     passed.metadata.namespace = object.namespace();
     passed.metadata.uid = object.uid();
     // Only the operator uses the pod template.
     passed.spec.pod_template = None;
-    // These jobs work on a stored backup, whose location is in the status.
-    if matches!(purpose, Purpose::Check | Purpose::Remove) {
+    // The location of the stored backup is in the status.
+    if purpose == Purpose::Check {
         passed.status.clone_from(&object.status);
     }
 
@@ -216,7 +236,9 @@ fn arguments(object: &EtcdBackup, purpose: Purpose, origin: &Origin) -> Vec<Stri
         format!("--cluster={}", origin.cluster),
     ];
     match purpose {
-        Purpose::Remove => arguments.push("--remove".into()),
+        Purpose::CheckAll | Purpose::Remove => {
+            arguments.extend(attempt.batch.encode().iter().map(|part| format!("{BATCH_FLAG}{part}")));
+        }
         Purpose::Check => arguments.push("--check".into()),
         Purpose::Probe => arguments.push("--probe".into()),
         Purpose::Take | Purpose::Record => {
@@ -240,6 +262,7 @@ fn arguments(object: &EtcdBackup, purpose: Purpose, origin: &Origin) -> Vec<Stri
                     arguments.extend(origin.parent.iter().map(|parent| format!("--parent={parent}")));
                     arguments.extend(origin.undecided.iter().map(|id| format!("--undecided={id}")));
                     arguments.extend(origin.settings.iter().map(|settings| format!("--settings={settings}")));
+                    arguments.extend((origin.earlier_search.iter()).map(|found| format!("--earlier-search={found}")));
                 }
             }
         }
@@ -272,6 +295,7 @@ mod tests {
             parent: None,
             undecided: Vec::new(),
             settings: None,
+            earlier_search: None,
             cluster: "db".into(),
             endpoints: vec!["https://a:2379".into(), "https://b:2379".into()],
             cluster_id: Some(ClusterId(0xcafe)),
@@ -283,16 +307,8 @@ mod tests {
                 name: "registry".into(),
             }],
         };
-        let pod = for_attempt(
-            &object("one"),
-            &Attempt {
-                purpose: Purpose::Take,
-                number: 2,
-                input_hash: String::new(),
-            },
-            &origin,
-        )
-        .render(&Settings::default());
+        let pod = for_attempt(&object("one"), &Attempt::new(Purpose::Take, 2, String::new()), &origin)
+            .render(&Settings::default());
         let spec = pod.spec.unwrap();
         let container = &spec.containers[0];
         assert_eq!(spec.active_deadline_seconds, Some(960));
@@ -329,11 +345,7 @@ mod tests {
     fn rendered(purpose: Purpose, verify: Verify, db_bytes: Option<i64>) -> serde_json::Value {
         let mut object = object("one");
         object.spec.verify = verify;
-        let attempt = Attempt {
-            purpose,
-            number: 1,
-            input_hash: String::new(),
-        };
+        let attempt = Attempt::new(purpose, 1, String::new());
         let job = for_attempt(
             &object,
             &attempt,
@@ -373,11 +385,7 @@ mod tests {
         let mebibytes = |compression, last_artifact_bytes, number| {
             let mut object = object("one");
             object.spec.compression = compression;
-            let attempt = Attempt {
-                purpose: Purpose::Take,
-                number,
-                input_hash: String::new(),
-            };
+            let attempt = Attempt::new(Purpose::Take, number, String::new());
             let origin = Origin {
                 db_bytes: Some(6 << 30),
                 last_artifact_bytes,

@@ -14,11 +14,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PodSpec};
 impl KubernetesBackups<'_> {
     /// Submits the pod as a dry run, and looks for the objects that a kubelet would wait for.
     pub(super) async fn try_pod(&self, backup: &EtcdBackup) -> Result<Admission, Error> {
-        let attempt = Attempt {
-            purpose: Purpose::Take,
-            number: 1,
-            input_hash: String::new(),
-        };
+        let attempt = Attempt::new(Purpose::Take, 1, String::new());
         // Members that are down may be back by the next tick.
         let origin = self.origin(backup).unwrap_or_else(|_| Origin {
             pull_secrets: self.pull_secrets(backup),

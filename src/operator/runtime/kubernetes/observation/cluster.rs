@@ -15,6 +15,7 @@ use super::chores::Chore;
 use super::observer::KubernetesObserver;
 use crate::api::convert;
 use crate::api::schedule::parse_rfc3339;
+use crate::api::summary::BackupView;
 use crate::operator::reconciler::runtime::Observer;
 use crate::operator::reconciler::{etcd, exit_log, running_settings};
 use crate::operator::runtime::kubernetes::failure::Failure;
@@ -112,8 +113,11 @@ impl KubernetesObserver {
             self.chores.push(Chore::ProbeNamespace);
         }
 
-        let own = self.backups.iter().filter(|backup| backup.is_of(&render.desired.name));
-        let backups = own.filter_map(|backup| convert::run(backup)).collect();
+        let own = self
+            .backups
+            .iter()
+            .filter(|backup| backup.cluster_name() == Some(&render.desired.name));
+        let backups = own.filter_map(|backup| backup.run()).collect();
         let mut state = ClusterState {
             members,
             retired: retired_volumes(&record, &claims),

@@ -8,7 +8,8 @@ use super::jobs::Surveys;
 use super::nodes::NodeCache;
 use super::secrets::Secrets;
 use super::source::ObjectSource;
-use crate::api::{EtcdBackup, EtcdCluster, convert};
+use crate::api::summary::{BackupView, Entry};
+use crate::api::{EtcdCluster, convert};
 use crate::etcd_client::Connections;
 use crate::operator::reconciler::external::ExternalMembers;
 use crate::operator::reconciler::member_names::FreshNames;
@@ -41,7 +42,7 @@ pub struct KubernetesObserver {
     pub(crate) environment: Arc<dyn Environment>,
     pub(crate) render: Arc<Render>,
     /// The cluster's `EtcdBackup`s, and those of the cluster that it is restored from.
-    pub(crate) backups: Vec<Arc<EtcdBackup>>,
+    pub(crate) backups: Vec<Arc<Entry>>,
     pub(crate) connections: Arc<Connections>,
     /// `None` before the first observation, and after another client wrote it.
     pub(crate) record: Option<Record>,
@@ -111,8 +112,8 @@ impl KubernetesObserver {
     }
 
     /// Sets the latest object and the `EtcdBackup`s that it may use.
-    pub fn update(&mut self, object: Arc<EtcdCluster>, backups: Vec<Arc<EtcdBackup>>) -> Result<(), convert::Invalid> {
-        let mut desired = convert::cluster_spec(&object, backups.iter().map(Arc::as_ref), self.now())?;
+    pub fn update(&mut self, object: Arc<EtcdCluster>, backups: Vec<Arc<Entry>>) -> Result<(), convert::Invalid> {
+        let mut desired = convert::cluster_spec(&object, backups.iter().filter_map(|entry| entry.whole()), self.now())?;
 
         // No pod can start there for a fence or a last backup, and the namespace waits for this cluster.
         if self.namespace_terminating {
@@ -128,7 +129,7 @@ impl KubernetesObserver {
     pub(crate) async fn keep_accepted(
         &mut self,
         object: &EtcdCluster,
-        backups: Vec<Arc<EtcdBackup>>,
+        backups: Vec<Arc<Entry>>,
         why: &str,
     ) -> Result<bool, Failure> {
         if self.record.is_none() {
