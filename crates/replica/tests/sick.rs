@@ -145,6 +145,25 @@ fn pause_of_a_second_and_a_dead_member_change_nothing() {
 }
 
 #[test]
+fn dead_follower_causes_no_handover_whenever_the_periods_start() {
+    for case in 0..54 {
+        let mut world = World::new(3, case as u64, |_| {});
+        world.elect();
+        for (id, offset) in world.ids().into_iter().zip([case % 3, case / 3 % 3, case / 9 % 3]) {
+            world.crash(id);
+            world.ticks(1 + 4 * offset);
+            world.restart(id);
+        }
+        let leader = world.elect();
+        world.ticks(60 + case % 10);
+        let followers: Vec<u64> = world.ids().into_iter().filter(|id| *id != leader).collect();
+        world.crash(followers[case % 2]);
+        world.ticks(80);
+        assert_eq!(world.node(leader).replica.condition().handover, None, "case {case}");
+    }
+}
+
+#[test]
 fn member_that_is_cut_off_keeps_the_last_evidence_of_its_peers() {
     let (mut world, leader, followers) = cluster(|_| {});
     world.feed(leader, Input::Clients(vec![7, 8]));

@@ -75,21 +75,20 @@ impl Peer {
         if is_response {
             let time = now.saturating_sub(Duration::from_micros(report.requested_at));
             self.round_trips.record(time);
-            let (longest, usual) = (time.as_micros() as u64, self.usual.unwrap_or(u64::MAX));
-            if (Link {
-                longest,
-                usual,
+            let link = Link {
+                longest: time.as_micros() as u64,
+                usual: self.usual.unwrap_or(u64::MAX),
                 ..Link::default()
-            })
-            .is_bad(period)
-            {
+            };
+            if link.is_bad(period) {
                 self.late_at = Some(now);
             }
         }
     }
 
     pub fn is_heard(&self, period: Duration, now: Uptime) -> bool {
-        now < self.heard_at + CONFIRMATIONS * period
+        // A report arrives just after a period starts. With half a period more, late ticks do not decide this.
+        now < self.heard_at + CONFIRMATIONS * period + period / 2
     }
 
     /// Whether requests should be more frequent, because a single one in a period would miss most losses.
@@ -109,9 +108,17 @@ impl Peer {
                 ..Link::default()
             });
         }
-        if !is_requester {
-            return self.row.links.get(&own_id).copied();
-        }
+        let link = if is_requester {
+            self.measured_link()
+        } else {
+            self.row.links.get(&own_id).copied()
+        };
+        // Members notice a peer's end at different times. Those that notice it late must not seem to reach more members.
+        let is_overdue = now > self.heard_at + period + period / 2;
+        link.filter(|link| !is_overdue || link.is_bad(period))
+    }
+
+    fn measured_link(&mut self) -> Option<Link> {
         let (shortest, longest) = self.round_trips.typical()?;
         let usual = *self.usual.insert(longest.min(self.usual.unwrap_or(u64::MAX)));
         Some(Link {
