@@ -192,6 +192,23 @@ tests:
         runbook: docs/runbooks/nospace.md
   - {eval_time: 40m, alertname: EtcdResourceRefused}
 
+- name: a member is sick for changing causes, and another for three minutes
+  interval: 1m
+  input_series:
+  - {series: 'quorate_server_sick{namespace="n", etcd_cluster="db", pod="a", cause="links"}', values: '1x5 0x5 1x5 0x30'}
+  - {series: 'quorate_server_sick{namespace="n", etcd_cluster="db", pod="a", cause="no_leader"}', values: '0x5 1x5 0x36'}
+  - {series: 'quorate_server_sick{namespace="n", etcd_cluster="db", pod="b", cause="disk"}', values: '0x10 1x2 0x30'}
+  alert_rule_test:
+  - eval_time: 13m
+    alertname: EtcdMemberSick
+    exp_alerts:
+    - exp_labels: {severity: warning, namespace: n, etcd_cluster: db, pod: a}
+      exp_annotations:
+        summary: 'member a of etcd n/db is much slower than the others, or lacks a link'
+        description: 'The others serve, but a further failure would slow the cluster. Run: kubectl quorate doctor db -n n'
+        runbook: docs/runbooks/slow-disk.md
+  - {eval_time: 25m, alertname: EtcdMemberSick}
+
 - name: database close to its quota
   interval: 1m
   input_series:

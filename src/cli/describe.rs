@@ -3,6 +3,7 @@
 pub mod backups;
 pub mod conditions;
 pub mod outage;
+pub mod tasks;
 pub mod windows;
 
 use crate::api::schedule::{parse_rfc3339, rfc3339};

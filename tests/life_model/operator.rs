@@ -65,6 +65,7 @@ impl World {
             member.template = Some(template.clone());
             member.report = Some(MemberReport {
                 frees_space: false,
+                sickness: None,
                 space: Default::default(),
                 at: now,
                 member_id: listed.id,

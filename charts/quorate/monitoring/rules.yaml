@@ -66,6 +66,14 @@ groups:
       description: 'Above 10 ms within one data center, the network or the other member is slow. Run: kubectl quorate doctor {{ $labels.etcd_cluster }} -n {{ $labels.namespace }}'
       runbook: docs/runbooks/slow-disk.md
       threshold: '0.010'
+  - alert: EtcdMemberSick
+    expr: max by (namespace, etcd_cluster, pod) (max_over_time(quorate_server_sick{etcd_cluster!=""}[2m])) == 1
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: 'member {{ $labels.pod }} of etcd {{ $labels.namespace }}/{{ $labels.etcd_cluster }} is much slower than the others, or lacks a link'
+      description: 'The others serve, but a further failure would slow the cluster. Run: kubectl quorate doctor {{ $labels.etcd_cluster }} -n {{ $labels.namespace }}'
+      runbook: docs/runbooks/slow-disk.md
   - alert: EtcdDatabaseNearQuota
     expr: max by (namespace, etcd_cluster) (etcd_mvcc_db_total_size_in_bytes{etcd_cluster!=""} / (etcd_server_quota_backend_bytes{etcd_cluster!=""} > 0)) > 0.80
     for: 10m

@@ -420,6 +420,8 @@ pub struct Status {
     pub scrubbed: Option<u64>,
     /// Our server compacts and defragments by itself near its quota.
     pub frees_space: bool,
+    /// Why our server is much slower than the other members, or lacks a link.
+    pub sickness: Option<String>,
     /// Our server reports this to root, or to everybody without authentication.
     pub space: planner::space::SpaceReport,
 }

@@ -521,6 +521,7 @@ impl Expected<'_> {
                 alarms: known.map_or_else(Vec::new, |report| report.alarms),
                 scrubbed: None,
                 frees_space: false,
+                sickness: None,
                 space: Default::default(),
                 linearizable: true,
                 write_error: None,

@@ -86,6 +86,7 @@ struct SimMember {
     volume: Volume,
     peer_url: String,
     disk: Option<Disk>,
+    is_sick: bool,
     /// A process has written to the volume.
     wrote: bool,
     running: Option<Timestamp>,

@@ -5,6 +5,7 @@ mod space;
 use super::cause::{brief, line};
 use super::table::{self, Paint};
 use super::{Format, Selection};
+use crate::api::EtcdBackup;
 use crate::api::events::EventReason;
 use crate::api::schedule::parse_rfc3339;
 use crate::api::status::ConditionType;
@@ -14,7 +15,7 @@ use crate::api::status::{
 use crate::cli::backend::evidence::{Doubt, Evidence};
 use crate::cli::backend::{Backend, ClusterEvent, KnownCluster};
 use crate::cli::describe::conditions::{notices_beside_plan, problem, problems_beside_plan, stalled_restore};
-use crate::cli::describe::{age, outage};
+use crate::cli::describe::{age, outage, tasks};
 use crate::planner::Timestamp;
 use crate::planner::reason::approval_reason;
 use crate::system::environment::{Environment, SystemEnvironment};
@@ -49,6 +50,8 @@ struct Explanation {
     /// What the user can do or expect, beyond what the status says.
     #[serde(skip)]
     advice: Vec<String>,
+    #[serde(skip)]
+    backups: Vec<EtcdBackup>,
     /// The newest last.
     events: Vec<String>,
     observed_at: Option<String>,
@@ -97,6 +100,8 @@ pub(super) async fn run(selection: &Selection, cluster: Option<&str>, output: Fo
             .collect(),
         advice: advice(&*backend, &known, space.as_ref()),
         space,
+        // Like events, they are only a part of the explanation.
+        backups: backend.backups(&known).await.unwrap_or_default(),
         events: recent.into_iter().map(|event| event.line).collect(),
         name: known.name.clone(),
     };
@@ -202,9 +207,11 @@ pub(super) fn qualified(lines: String, doubt: Option<&Doubt>) -> String {
 }
 
 /// The problems that follow the lines of [`next`].
-pub(super) fn problem_lines(status: &EtcdClusterStatus, output: Format) -> String {
-    let problems = problems_beside_plan(status).map(|found| format!("  problem: {}\n", line(&problem(found), output)));
+pub(super) fn problem_lines(status: &EtcdClusterStatus, backups: &[EtcdBackup], output: Format) -> String {
+    let problems = problems_beside_plan(status).map(problem);
+    let problems = problems.chain(tasks::of_backups(backups, SystemEnvironment.timestamp()));
     problems
+        .map(|problem| format!("  problem: {}\n", line(&problem, output)))
         .chain(notices_beside_plan(status).map(|found| format!("  note: {}\n", found.message)))
         .collect()
 }
@@ -287,7 +294,7 @@ fn text(
             brief(why, output)
         );
     }
-    text.push_str(&problem_lines(status, output));
+    text.push_str(&problem_lines(status, &explained.backups, output));
     for advice in &explained.advice {
         let _ = writeln!(text, "  {advice}");
     }

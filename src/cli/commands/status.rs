@@ -273,7 +273,7 @@ fn text(cluster: &ClusterOutput, now: i64, output: Format, colors: bool) -> Stri
         let lines = next(status, cluster.approve.as_deref(), output);
         text.push_str(&qualified(lines, cluster.doubt.as_ref()));
     }
-    text + &problem_lines(status, output)
+    text + &problem_lines(status, &cluster.backups, output)
 }
 
 fn backups_text(all: &[EtcdBackup], output: Format, colors: bool) -> String {

@@ -279,10 +279,8 @@ impl Collector {
     fn assess(&self, cluster: KnownCluster, backups: &[EtcdBackup], events: Vec<ClusterEvent>) -> Listed {
         let stale = self.backend.why_stale(&cluster);
         let mut others = Vec::from_iter(self.backend.manifest_error().map(|text| text.replace("\n ", "")));
-        others.extend(view::failed_backup(backups));
+        others.extend(crate::cli::describe::tasks::of_backups(backups, now()));
         let timelines = super::timeline::timelines(backups, &self.backend.command("undelete", &cluster), now());
-        let problems = timelines.iter().filter_map(|timeline| timeline.problem.as_ref());
-        others.extend(problems.map(|problem| format!("continuous backup: {problem}")));
         others.extend(stale.clone());
         let observed = cluster.observed_at().and_then(parse_rfc3339);
         let verdict = match &stale {

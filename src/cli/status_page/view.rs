@@ -4,7 +4,6 @@
 
 use super::history::Sample;
 use crate::api::EtcdBackup;
-use crate::api::etcd_backup::BackupPhase;
 use crate::api::schedule::{Schedule, parse_rfc3339};
 use crate::api::status::ConditionType;
 use crate::api::status::{Activity, ClusterPhase, ConditionReason, EtcdClusterStatus, MemberRole, MemberStatus};
@@ -366,21 +365,6 @@ pub fn outdated(age: String, why: &str) -> Verdict {
     }
 }
 
-/// Why the newest backup failed.
-pub fn failed_backup(backups: &[EtcdBackup]) -> Option<String> {
-    let ended = |backup: &&EtcdBackup| backup.status.as_ref().and_then(|status| status.completed_at.clone());
-    let newest = backups
-        .iter()
-        .filter(|backup| ended(backup).is_some())
-        .max_by_key(ended)?;
-    let status = newest
-        .status
-        .as_ref()
-        .filter(|status| matches!(status.phase, Some(BackupPhase::Failed | BackupPhase::Unusable)))?;
-    let why = status.message.as_deref().unwrap_or("unknown reason");
-    Some(format!("backup {} failed: {}", newest.name_any(), truncate(why)))
-}
-
 fn writes_fail(status: &EtcdClusterStatus) -> bool {
     status.phase() == Some(ClusterPhase::QuorumLost) || status.members.iter().any(|member| !member.alarms.is_empty())
 }
@@ -424,28 +408,9 @@ pub fn todo(status: &EtcdClusterStatus, approve: Option<String>, others: &[Strin
         (_, None) => {}
     }
 
-    // The verdict lists all problems. These are repeated as tasks for the user.
-    const ACTIONABLE: [ConditionType; 12] = [
-        ConditionType::VolumesProtected,
-        ConditionType::AuthenticationEnabled,
-        ConditionType::ClientsMustReload,
-        ConditionType::MembersCrashed,
-        ConditionType::BackupReady,
-        ConditionType::CertificatesValid,
-        ConditionType::DiskFull,
-        ConditionType::PlatformReady,
-        ConditionType::VolumesLeft,
-        ConditionType::BackupsLeft,
-        ConditionType::BackupWarning,
-        ConditionType::RestoreRecorded,
-    ];
-    let actionable = problems(status).filter(|problem| ACTIONABLE.iter().any(|kind| problem.kind == *kind));
-    tasks.extend(actionable.map(|found| Task {
-        text: sentence(&problem(found)),
-        command: None,
-    }));
-    tasks.extend(others.iter().map(|problem| Task {
-        text: sentence(problem),
+    let problems = crate::cli::describe::tasks::of_status(status).chain(others.iter().cloned());
+    tasks.extend(problems.map(|problem| Task {
+        text: sentence(&problem),
         command: None,
     }));
     tasks

@@ -58,6 +58,7 @@ async fn observe(
         scrubbed: status.scrubbed.map(Timestamp::from_seconds),
         frees_space: status.frees_space,
         space: status.space.clone(),
+        sickness: status.sickness.clone(),
         alarms: Vec::new(),
         linearizable: false,
         // Every write passes through the leader, so only the leader's stall counts as a write error.

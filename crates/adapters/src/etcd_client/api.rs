@@ -132,6 +132,9 @@ impl Connection {
                     .get("quorate-scrubbed")
                     .and_then(|value| value.to_str().ok()?.parse().ok()),
                 frees_space: metadata.contains_key("quorate-frees-space"),
+                sickness: metadata
+                    .get("quorate-sick")
+                    .and_then(|value| Some(value.to_str().ok()?.to_owned())),
                 space: metadata
                     .get_bin("quorate-space-bin")
                     .and_then(|value| space_report(&value.to_bytes().ok()?))

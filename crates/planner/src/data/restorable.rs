@@ -291,8 +291,8 @@ fn fork(sources: &[Source<'_>], namespace: &str) -> Option<String> {
         RefusalCause::Forked { sides }
         | RefusalCause::SeveralClusters { choices: sides, .. }
         | RefusalCause::OtherNamespace { choices: sides } => Some(format!(
-            "another cluster, such as a restore drill, has written to the same directory, so a rebuild would wait for \
-             bootstrap.restore.clusterID: {}",
+            "the directory holds backups of clusters that are not known to continue each other, so a rebuild would wait \
+             for bootstrap.restore.clusterID: {}",
             sides.join("; ")
         )),
         _ => None,

@@ -148,6 +148,7 @@ impl World {
             storage_version: format!("{}.0", m.data_version),
             downgrade: self.downgrade.map(|to| format!("{to}.0")),
             scrubbed: None,
+            sickness: m.is_sick.then(|| "its syncs take 300 ms".into()),
             frees_space: m.database.frees_space,
             space: crate::space::SpaceReport {
                 live_bytes: m.database.frees_space.then_some(m.database.live),

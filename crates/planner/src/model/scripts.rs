@@ -24,7 +24,7 @@
 //! - `silence NAME SECONDS`: the member serves, but does not respond to the operator
 //! - `reject login|certificate|connection SECONDS`: all members serve, but deny the operator access
 //! - `data NAME lost|corrupt|foreign`, `alarm NAME nospace|corrupt`, `leader NAME`,
-//!   `db NAME SIZE USED LIVE [frees [cuts] [refuses]]` (MiB)
+//!   `db NAME SIZE USED LIVE [frees [cuts] [refuses]]` (MiB), `sick NAME on|off`
 //! - `variables` prints those of the members; `earlier-record` removes them from the record, and `lose-settings` all
 //!   member settings
 //! - `recorder REVISION`: the policies are continuous, and their recorders are stuck at that revision
@@ -294,6 +294,10 @@ impl Script {
                     },
                 };
                 self.each(&rest[..1], move |w, i| w.members[i].database = database)?;
+            }
+            "sick" => {
+                let is_sick = rest[1..] == ["on"];
+                self.each(&rest[..1], move |w, i| w.members[i].is_sick = is_sick)?;
             }
             "recorder" => {
                 let revision = rest[0].parse().map_err(|_| "recorder REVISION")?;

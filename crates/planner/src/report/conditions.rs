@@ -226,6 +226,7 @@ fn optional_conditions(view: &ClusterView<'_>, journal: &Journal, planned: Optio
     drafts.extend(edits::crashes(view));
     drafts.extend(volumes_protected(view));
     drafts.extend(within_limits(view));
+    drafts.extend(members_well(view));
     drafts
 }
 
@@ -466,7 +467,7 @@ fn storage_ready(view: &ClusterView<'_>, quota_percent: u32) -> Draft {
     };
     let usage = match needed_percent {
         Some(needed) if needed < QUOTA_NEARLY_USED_PERCENT && quota_percent >= QUOTA_NEARLY_USED_PERCENT => {
-            format!("{quota_percent}% of the quota used, but members can free all except {needed}%")
+            format!("{quota_percent}% of the quota used; members compact by themselves, and then need {needed}%")
         }
         _ => format!("{quota_percent}% of the quota used"),
     };
@@ -753,6 +754,17 @@ fn within_limits(view: &ClusterView<'_>) -> Option<Draft> {
             ConditionReason::LimitNearlyUsed,
         )
     })
+}
+
+/// Only while a member says that it is sick. Silence is no evidence that all are well, because etcd never says so.
+fn members_well(view: &ClusterView<'_>) -> Option<Draft> {
+    let describe = |member: &crate::state::Member| {
+        let why = member.report.as_ref()?.sickness.as_ref()?;
+        Some(format!("{} is sick: {why}", member.name))
+    };
+    let sick: Vec<String> = view.voter_members().filter_map(describe).collect();
+    let (kind, reason) = (ConditionType::MembersWell, ConditionReason::MemberSick);
+    (!sick.is_empty()).then(|| Draft::new(kind, false, reason, sick.join("; ")))
 }
 
 fn paused(view: &ClusterView<'_>) -> Draft {

@@ -34,6 +34,7 @@ pub enum ConditionType {
     ClientsWithinLimits,
     UpdateHalted,
     MembersCrashed,
+    MembersWell,
     VolumesLeft,
     OldQuorumKept,
     BackupsLeft,
@@ -86,6 +87,7 @@ impl ConditionType {
             | Self::RestoreRecorded
             | Self::Spread
             | Self::ClientsWithinLimits
+            | Self::MembersWell
             | Self::OldQuorumKept
             | Self::Started
             | Self::AuthenticationEnabled
@@ -246,6 +248,7 @@ pub enum ConditionReason {
     MemberNeeded,
     EarlierCluster,
     Restarted,
+    MemberSick,
     BelowLimits,
     LimitNearlyUsed,
     Active,

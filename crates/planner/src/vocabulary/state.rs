@@ -134,13 +134,16 @@ impl LeftVolumes {
         };
         let later = || self.contents.iter().filter(may_be_later);
         let names: Vec<&str> = later().map(|content| content.volume.as_str()).collect();
-        let writes = match later().filter_map(known).max() {
-            Some(last) => format!("lacks the writes after revision {revision}, up to at least revision {last}"),
-            None => format!("may lack writes after revision {revision}"),
+        let (writes, have) = match later().filter_map(known).max() {
+            Some(last) => (
+                format!("lacks the writes after revision {revision}, up to at least revision {last}"),
+                "have them",
+            ),
+            None => (format!("may lack writes after revision {revision}"), "may have some"),
         };
         (!names.is_empty()).then(|| {
             format!(
-                "the restored data {writes}: the volumes {} of the deleted cluster have them",
+                "the restored data {writes}: the volumes {} of the deleted cluster {have}",
                 names.join(", ")
             )
         })
@@ -463,6 +466,8 @@ pub struct MemberReport {
     /// It compacts and defragments by itself near its quota.
     pub frees_space: bool,
     pub space: SpaceReport,
+    /// Why it is much slower than the others, or lacks a link. That is only reported, and no reason to replace it.
+    pub sickness: Option<String>,
     /// Alarms of all members, as listed by this one.
     pub alarms: Vec<Alarm>,
     /// The member list was read linearizably, so a quorum confirmed it.

@@ -35,6 +35,7 @@ const PROBLEMS: &[(ConditionType, ConditionStatus, Option<ConditionReason>)] = &
     (ConditionType::DrainWaiting, True, None),
     (ConditionType::PlatformReady, False, None),
     (ConditionType::StorageReady, False, None),
+    (ConditionType::MembersWell, False, None),
     (ConditionType::BackupReady, False, None),
     (
         ConditionType::CertificatesValid,

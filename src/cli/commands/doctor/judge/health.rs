@@ -29,7 +29,17 @@ pub(super) fn problems(facts: &Facts) -> Vec<Finding> {
         let fix = format!("see the condition {} in docs/conditions.md", condition.kind);
         finding(Section::Health, CHECK, verdict, problem(condition), &fix)
     };
-    let mut findings: Vec<Finding> = facts.problems.iter().map(of_condition).collect();
+    // The members themselves say who is sick, also without an operator, and more recently.
+    let reported = facts
+        .problems
+        .iter()
+        .filter(|found| found.kind != ConditionType::MembersWell);
+    let mut findings: Vec<Finding> = reported.map(of_condition).collect();
+    findings.extend(statuses(facts).filter_map(|(member, status)| {
+        let seen = format!("{} is sick: {}", member.name, status.sickness.as_ref()?);
+        let fix = "repair or replace its disk, its node or its links: see docs/runbooks/slow-disk.md";
+        Some(finding(Section::Health, CHECK, Verdict::Warn, seen, fix))
+    }));
 
     if let Some(Authentication::Disabled { users: 1.. }) = facts.authentication
         && !facts

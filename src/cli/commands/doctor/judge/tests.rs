@@ -125,6 +125,7 @@ fn healthy() -> Facts {
             storage_version: "3.7.0".into(),
             scrubbed: None,
             frees_space: false,
+            sickness: None,
             space: Default::default(),
             downgrade: None,
             errors: Vec::new(),
@@ -203,6 +204,17 @@ fn healthy_cluster_passes_all_checks() {
     for section in [Section::Health, Section::Tuning, Section::Monitoring, Section::Security] {
         assert!(all.iter().any(|finding| finding.section == section));
     }
+}
+
+#[test]
+fn sick_member_is_named_without_an_operator() {
+    let mut facts = healthy();
+    facts.members[1].status.as_mut().unwrap().sickness = Some("it hears none of its peers".to_owned());
+    let seen: Vec<String> = not_passed(&facts).into_iter().map(|finding| finding.seen).collect();
+    assert_eq!(
+        seen,
+        [format!("{} is sick: it hears none of its peers", facts.members[1].name)]
+    );
 }
 
 #[test]
