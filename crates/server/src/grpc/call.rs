@@ -463,7 +463,8 @@ pub(super) async fn close_reason(member: Arc<Member>, stream: Stream, requires_l
         () = leader_lost(handle.clone()), if requires_leader => Error::NoLeader,
         // Go's client closes a watch for good on "no leader", and resumes it after other errors with this code.
         true = async { refusals.wait_for(must_leave).await.is_ok() } => {
-            if requires_leader && handle.leader() == 0 { Error::NoLeader } else { Error::Timeout }
+            let expects_leader = requires_leader || matches!(stream, Stream::Renewals);
+            if expects_leader && handle.leader() == 0 { Error::NoLeader } else { Error::Timeout }
         }
     }
 }

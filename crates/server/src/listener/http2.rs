@@ -250,7 +250,7 @@ where
             self.http.shut_down();
         }
         if detour.end_renewals > before.end_renewals {
-            calls.end_renewals(Error::Timeout, &mut self.http);
+            calls.end_renewals(Error::NoLeader, &mut self.http);
         }
     }
 
