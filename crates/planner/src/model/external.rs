@@ -141,7 +141,6 @@ fn no_step_needs_a_process_or_a_volume() {
             used: 7900 << 20,
             live: 10 << 20,
             frees_space: false,
-            sickness: None,
             space: Default::default(),
         };
         for _ in 0..150 {

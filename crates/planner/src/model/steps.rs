@@ -154,7 +154,6 @@ impl World {
                 used: MIB,
                 live: MIB,
                 frees_space: false,
-                sickness: None,
                 space: Default::default(),
             },
             node: Node::default(),
