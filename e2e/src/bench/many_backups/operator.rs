@@ -106,15 +106,14 @@ async fn fill(client: &Client, servers: &Servers, clusters: usize, each: usize) 
     Ok(())
 }
 
-/// Fails until every cluster and the last policy have a status.
+/// Fails until the operator has reported on every cluster and the last policy.
 async fn has_started(client: &Client, clusters: usize) -> anyhow::Result<()> {
+    // The API server gives a new object a default status.
+    let is_observed = |object: &DynamicObject| object.data["status"]["observedGeneration"].as_i64() > Some(0);
     let policy = api(client, "EtcdBackup").get(&format!("db{clusters}-hourly")).await?;
-    ensure!(policy.data["status"].is_object(), "the policy has no status");
+    ensure!(is_observed(&policy), "the policy has no status");
     let all = api(client, "EtcdCluster").list(&ListParams::default()).await?;
-    ensure!(
-        all.iter().all(|cluster| cluster.data["status"].is_object()),
-        "a cluster has no status"
-    );
+    ensure!(all.iter().all(is_observed), "a cluster has no status");
     Ok(())
 }
 
