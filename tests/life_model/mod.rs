@@ -150,7 +150,7 @@ fn finds_rebuild_that_leaves_its_lineage() {
 #[test]
 #[ignore = "needs much CPU time"]
 fn finds_restore_without_revision_floor() {
-    assert_found(Bug::NoRevisionFloor, Rule::NoRevisionIsReused, 3);
+    assert_found(Bug::NoRevisionFloor, Rule::NoRevisionIsReused, 177);
 }
 
 #[test]
