@@ -159,8 +159,13 @@ impl Table<'_> {
         let merit = |id: &u64| (self.good_links(*id), std::cmp::Reverse(self.commit_time(*id, u64::MAX)));
         let best = self.others(leader).filter(is_fit).max_by_key(merit);
 
-        // A link without figures counts for the leader, and against the candidate.
-        let leader_links = self.others(leader).count() - self.bad_links(leader).count();
+        // A link without figures counts for the leader, and against the candidate. A member that pauses is slow for every
+        // leader, although the round trips that it measures itself do not show that.
+        let is_out_of_reach = |id: &u64| {
+            let link = self.link(leader, *id).filter(|link| link.is_bad(self.period));
+            link.is_some_and(|link| self.stands_out(leader, link)) && !matches!(sick.get(id), Some(Sickness::Pauses(_)))
+        };
+        let leader_links = self.others(leader).filter(|id| !is_out_of_reach(id)).count();
         let advantage = |best: u64| {
             let (links, gain_min) = (self.good_links(best), self.period / PERIOD_PER_GAIN);
             let is_faster = is_much_worse(self.commit_time(leader, 0), self.commit_time(best, u64::MAX), gain_min);
@@ -208,7 +213,8 @@ impl Table<'_> {
             (lacks_quorum && self.others(id).any(works_without)).then(|| describe(bad[0]))
         } else if row.leader != raft::NONE {
             let link = self.link(id, row.leader).filter(|link| link.is_bad(self.period));
-            link.filter(|_| works_without(row.leader)).map(describe)
+            link.filter(|link| self.stands_out(row.leader, *link) && works_without(row.leader))
+                .map(describe)
         } else {
             let mut leaders = self.others(id).filter_map(|other| Some(self.rows.get(&other)?.leader));
             let is_lost = |other| row.links.get(&other).is_some_and(|link| link.is_lost);
@@ -242,6 +248,14 @@ impl Table<'_> {
         let reports = ends.clone().filter_map(|(row, to)| row.links.get(&to).copied());
         let worse = reports.max_by_key(|link| (link.is_lost, link.is_bad(self.period)));
         worse.filter(|_| !ends.clone().any(|(row, _)| row.is_catching_up))
+    }
+
+    /// Whether a bad link of the leader is much worse than those that make a quorum. A high load slows all of them, and one
+    /// is always the first to become bad.
+    fn stands_out(&self, leader: u64, link: Link) -> bool {
+        let links = self.others(leader).filter_map(|other| self.link(leader, other));
+        let better = links.filter(|other| !other.is_lost && link.longest / FACTOR >= other.longest);
+        link.is_lost || better.count() + 1 >= self.quorum()
     }
 
     fn is_good(&self, a: u64, b: u64) -> bool {
@@ -357,6 +371,7 @@ mod tests {
             (3, "sync:2=300", "2: disk"),
             (3, "sync:1=300", "1: disk; 3 leads"),
             (3, "pause:2=300 slow:2*=300 sync:2=300", "2: pauses"),
+            (3, "pause:2=300 slow:12=300", "2: pauses"),
             (3, "pause:1=300 slow:1*=300", "1: pauses; 3 leads"),
             (3, "lag:3=2000", "3: lag"),
             (3, "slow:2*=200", "2: links"),
@@ -371,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_happens_without_a_majority_that_is_well() {
+    fn nobody_is_sick_without_a_majority_that_is_well() {
         check(&[
             (1, "sync:1=300", ""),
             (2, "sync:1=300", ""),
@@ -382,6 +397,8 @@ mod tests {
             (3, "pause:*=300 lag:*=3000 slow:**=300", ""),
             (3, "pause:1=90", ""),
             (3, "slow:23=200", ""),
+            // Under load, no member is sick. `pauses` lets the leadership move only once.
+            (3, "slow:12=110 slow:13=60", "3 leads, CommitsFaster"),
             (3, "lost:2* unheard:2", ""),
             (3, "leaderless:*", ""),
         ]);
