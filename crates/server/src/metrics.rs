@@ -74,6 +74,15 @@ macro_rules! metrics {
     };
 }
 
+/// Each cause has a series from the start, so that a member which is well differs from one that cannot tell.
+fn causes_of_sickness() -> GaugeFamily {
+    let family = Family::new(&["cause"], Gauge::default);
+    for cause in replica::Sickness::CAUSES {
+        family.with(&[cause]).set(0);
+    }
+    family
+}
+
 /// Buckets from 1 ms to 8 s, which etcd uses for most durations.
 fn millis() -> Histogram {
     Histogram::new(exponential_buckets(0.001, 14))
@@ -234,7 +243,7 @@ metrics! {
         "Clients that were disconnected because they did not read their responses while memory was short.";
     database_commit: Histogram "quorate_server_database_commit_duration_seconds" millis(),
         "The duration of whole database commits, which may share the disk with the log for seconds.";
-    sick: GaugeFamily "quorate_server_sick" Family::new(&["cause"], Gauge::default),
+    sick: GaugeFamily "quorate_server_sick" causes_of_sickness(),
         "1 for the cause by which this member is much slower than most others, or cut off from them.";
     frees_space: Gauge "quorate_server_frees_space" Gauge::default(),
         "1 if the member compacts and defragments by itself near its quota, so that only live data can fill it.";
