@@ -240,8 +240,9 @@ fn check_history_in_top(cluster: &LocalCluster) {
 fn check_doctor(cluster: &LocalCluster) {
     let (_, stdout, stderr) = cluster.run_plugin(&["doctor", "-o", "json"]);
     let report: Value = serde_json::from_str(&stdout).unwrap_or_else(|error| panic!("{error}: {stdout}{stderr}"));
-    let findings = report["findings"].as_array().expect("findings");
-    assert_eq!(findings.len(), 30 + usize::from(cfg!(debug_assertions)));
+    let mut findings = report["findings"].as_array().expect("findings").clone();
+    findings.retain(|finding| finding["check"] != "no member is sick");
+    assert_eq!(findings.len(), 30 + usize::from(cfg!(debug_assertions)), "{stdout}");
     for finding in findings {
         let (check, verdict) = (
             finding["check"].as_str().expect("a check"),

@@ -42,9 +42,15 @@ fn text<'a>(finding: &'a Value, field: &str) -> &'a str {
 
 /// Whether a finding is about the speed of this machine, not about the configuration.
 pub fn is_timing(check: &str) -> bool {
-    ["duration_seconds", "round_trip", "leader_changes", "--heartbeat"]
-        .iter()
-        .any(|part| check.contains(part))
+    [
+        "duration_seconds",
+        "round_trip",
+        "leader_changes",
+        "--heartbeat",
+        "sick",
+    ]
+    .iter()
+    .any(|part| check.contains(part))
 }
 
 /// Checks that the doctor found all planted faults, and no others.

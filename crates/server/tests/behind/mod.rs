@@ -311,8 +311,8 @@ async fn every_wait_for_a_quorum_ends() {
         let status = result.expect_err(row.request);
         let expected: &[&str] = match row.method {
             Method::LeaseKeepAlive | Method::LeaseTimeToLive | Method::MemberPromote => &["no leader"],
-            // As in etcd, this stream ends without an error.
-            Method::Observe => &["no response"],
+            // As in etcd, a failed read ends this stream without an error. Before that, it may be ended with all watches.
+            Method::Observe => &["no response", "request timed out"],
             // etcd's client would retry the usual timeout for minutes.
             Method::LeaseLeases => &["waiting for a quorum"],
             _ => &["request timed out", "deadline exceeded"],

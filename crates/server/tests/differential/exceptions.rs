@@ -1,4 +1,4 @@
-//! Where this server deliberately differs from etcd. COMPAT.md lists each case.
+//! Where this server deliberately differs from etcd. COMPAT.md and docs/server-internals.md list each case.
 //!
 //! Where etcd's documented result can be had with other requests, etcd gets those, so the responses are still compared.
 

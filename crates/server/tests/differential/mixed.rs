@@ -138,7 +138,7 @@ async fn members_of_both_servers_apply_random_requests_alike() {
     let targets: &[usize] = if previous.is_some() { &[1] } else { &[0, 0, 1, 2] };
     let mut mixed = Mixed::start(previous.unwrap_or_else(quorate), 128).await;
     let mut generator = Generator::new(seed);
-    // A compaction at such a revision crashes etcd; see COMPAT.md.
+    // A compaction at such a revision crashes etcd; see docs/server-internals.md.
     let mut rewrites = BTreeSet::new();
     let (mut sent, mut accepted, mut scrambled) = (0, 0, 0);
     while sent < ops {

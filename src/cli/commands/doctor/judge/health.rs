@@ -38,7 +38,7 @@ pub(super) fn problems(facts: &Facts) -> Vec<Finding> {
     findings.extend(statuses(facts).filter_map(|(member, status)| {
         let seen = format!("{} is sick: {}", member.name, status.sickness.as_ref()?);
         let fix = "repair or replace its disk, its node or its links: see docs/runbooks/slow-disk.md";
-        Some(finding(Section::Health, CHECK, Verdict::Warn, seen, fix))
+        Some(finding(Section::Health, "no member is sick", Verdict::Warn, seen, fix))
     }));
 
     if let Some(Authentication::Disabled { users: 1.. }) = facts.authentication
