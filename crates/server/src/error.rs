@@ -20,6 +20,10 @@ pub enum Error {
     /// A timeout while this member had no connection to the leader, or the leader none to a quorum.
     #[error("etcdserver: request timed out, possibly due to connection lost")]
     TimeoutConnectionLost,
+    /// Go's client logs in before it resumes a watch, and closes the watch for good if that fails with one of etcd's
+    /// own texts. After any other text with the code `Unavailable`, it tries again.
+    #[error("etcdserver: request timed out, a login needs a quorum")]
+    TimeoutLogin,
     /// The client's deadline has passed, or a write has timed out while it waited for a leader.
     #[error("context deadline exceeded")]
     DeadlineExceeded,
@@ -109,6 +113,7 @@ impl Error {
             Error::Timeout
                 | Error::TimeoutLeaderFailure
                 | Error::TimeoutConnectionLost
+                | Error::TimeoutLogin
                 | Error::DeadlineExceeded
                 | Error::NoQuorum(_)
         )
@@ -122,6 +127,7 @@ impl Error {
             | Error::Timeout
             | Error::TimeoutLeaderFailure
             | Error::TimeoutConnectionLost
+            | Error::TimeoutLogin
             | Error::NoLeader => Code::Unavailable,
             Error::DeadlineExceeded => Code::DeadlineExceeded,
             Error::RequestTooLarge => Code::InvalidArgument,

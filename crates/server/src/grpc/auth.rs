@@ -68,8 +68,13 @@ impl Auth for Api {
         request: Request<AuthenticateRequest>,
     ) -> Result<Response<AuthenticateResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        self.unary(Method::Authenticate, &metadata, |_| self.log_in(request))
-            .await
+        let log_in = |_| async move {
+            self.log_in(request).await.map_err(|error| match error {
+                Error::Timeout | Error::TimeoutLeaderFailure | Error::TimeoutConnectionLost => Error::TimeoutLogin,
+                other => other,
+            })
+        };
+        self.unary(Method::Authenticate, &metadata, log_in).await
     }
 
     async fn user_add(&self, request: Request<AuthUserAddRequest>) -> Result<Response<AuthUserAddResponse>, Status> {

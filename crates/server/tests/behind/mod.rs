@@ -313,6 +313,8 @@ async fn every_wait_for_a_quorum_ends() {
             Method::LeaseKeepAlive | Method::LeaseTimeToLive | Method::MemberPromote => &["no leader"],
             // As in etcd, a failed read ends this stream without an error. Before that, it may be ended with all watches.
             Method::Observe => &["no response", "request timed out"],
+            // After the usual timeout, etcd's client would not resume its watches.
+            Method::Authenticate => &["a login needs a quorum"],
             // etcd's client would retry the usual timeout for minutes.
             Method::LeaseLeases => &["waiting for a quorum"],
             _ => &["request timed out", "deadline exceeded"],
