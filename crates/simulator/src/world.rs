@@ -304,7 +304,8 @@ impl World {
                     if self.now >= since + SETTLE_TIME && leases.is_empty() {
                         return Ok(Recovered::Fully);
                     }
-                    if self.now > since + lease_limit {
+                    // A sick leader passes on no deadlines, and delays of its threads can make it sick at any time.
+                    if self.now > since.max(self.last_handover()) + lease_limit {
                         let ids: Vec<_> = leases.keys().collect();
                         return Err(format!("leases {ids:?} do not expire"));
                     }

@@ -91,6 +91,11 @@ impl World {
         }
     }
 
+    /// When a leader has last handed over because of the members' figures, since the faults have ended.
+    pub(super) fn last_handover(&self) -> Time {
+        self.liveness.handovers.values().copied().max().unwrap_or(0)
+    }
+
     fn run_phase(&mut self, phase: &str) -> Result<Recovered, String> {
         self.trace.log(self.now, || format!("== {phase}"));
         self.resume_clients();
