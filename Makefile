@@ -84,10 +84,10 @@ site: ## build the manual, with search, into target/site/book (needs mdbook)
 dist: ## build the files of a release into target/release-files (needs helm and jq)
 	release/build.sh
 
-# A package has no [patch] section. Without it, etcd-client needs protoc (crates/tonic-prost-build).
+# A package has no [patch] section. Without it, etcd-client needs protoc (crates/shared/tonic-prost-build).
 package: ## package the programs and their crates into target/package, and build them from there
 	cargo package --workspace --exclude 'simulator*' --exclude power-cut-writer --exclude e2e --exclude test-support --exclude tonic-prost-build \
-	  --config 'patch.crates-io.tonic-prost-build.path="crates/tonic-prost-build"'
+	  --config 'patch.crates-io.tonic-prost-build.path="crates/shared/tonic-prost-build"'
 
 tools: ## build etcd, etcdctl and etcdutl (needs Go)
 	e2e/tools/build.sh $(TOOLS)
@@ -126,7 +126,7 @@ schema-edits: ## set, change and remove every field of both CRDs on the oldest s
 
 mutants: ## measure how soon the simulators find planted bugs
 	cargo run --profile simulate -p simulator --bin simulate --features mutants --target-dir target/mutants -- mutants
-	CARGO_TARGET_DIR=target/mutants crates/simulator/check-tests-with-mutants
+	CARGO_TARGET_DIR=target/mutants crates/testing/simulator/check-tests-with-mutants
 	cargo test --profile simulate -p simulator-operator --features mutants --target-dir target/mutants --test integration mutants:: -- --nocapture
 
 fuzz: ## fuzz every decoder of external input (SECONDS=60 for each, TARGETS= selects; needs a C++ compiler)

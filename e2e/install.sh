@@ -13,13 +13,13 @@ install_git() {
   cargo install --locked --root "$work/git" --git "file://$root" quorate
 }
 
-# The packages are not published, so each is patched in. So is the replacement for protoc (crates/tonic-prost-build).
+# The packages are not published, so each is patched in. So is the replacement for protoc (crates/shared/tonic-prost-build).
 install_package() {
   local file name version
   version=$(cargo pkgid --manifest-path "$root/Cargo.toml" quorate | sed 's/.*[#@]//')
   mkdir -p sources/.cargo
   cd sources
-  printf '[patch.crates-io]\ntonic-prost-build.path = "%s"\n' "$root/crates/tonic-prost-build" > .cargo/config.toml
+  printf '[patch.crates-io]\ntonic-prost-build.path = "%s"\n' "$root/crates/shared/tonic-prost-build" > .cargo/config.toml
   for file in "$root"/target/package/*-"$version".crate; do
     tar -xzf "$file"
     name=$(basename "$file" "-$version.crate")

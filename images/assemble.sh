@@ -34,7 +34,7 @@ else
   build
   # cargo does not see the flags of the wrapper: a program that was linked without them needs a newer source.
   if is_dynamic quorate; then touch src/main.rs; fi
-  if is_dynamic quorate-server; then touch crates/server/src/main.rs; fi
+  if is_dynamic quorate-server; then touch crates/server/server/src/main.rs; fi
   build
 fi
 

@@ -261,9 +261,9 @@ fn commands_reach_our_clusters() {
         "charts",
         "config",
         "src",
-        "crates/api/src",
-        "crates/backup/src",
-        "crates/planner/src",
+        "crates/operator/api/src",
+        "crates/operator/backup/src",
+        "crates/operator/planner/src",
     ] {
         collect_texts(&root().join(path), &mut files);
     }

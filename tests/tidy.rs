@@ -87,12 +87,12 @@ const ARROWS: &[(&str, &[&str])] = &[
 
 /// Code without clocks, threads, sockets and randomness.
 const PURE: &[&str] = &[
-    "crates/archive/src",
-    "crates/http2/src",
-    "crates/raft/src",
-    "crates/state-machine/src",
-    "crates/replica/src",
-    "crates/backup/src/catalog",
+    "crates/operator/archive/src",
+    "crates/server/http2/src",
+    "crates/server/raft/src",
+    "crates/server/state-machine/src",
+    "crates/server/replica/src",
+    "crates/operator/backup/src/catalog",
 ];
 const IMPURE: &[&str] = &[
     "tokio::",
@@ -202,8 +202,7 @@ fn test_files_are_declared() {
 #[test]
 fn libraries_without_a_test_binary_have_no_unit_tests() {
     let mut skipped = Vec::new();
-    for entry in std::fs::read_dir(root().join("crates")).unwrap() {
-        let directory = entry.unwrap().path();
+    for directory in FOLDERS.iter().flat_map(|(folder, _)| crates_in(folder)) {
         let manifest = std::fs::read_to_string(directory.join("Cargo.toml")).unwrap();
         let library = manifest.split("\n\n").find(|table| table.starts_with("[lib]"));
         if library.is_some_and(|table| table.lines().any(|line| line == "test = false")) {
@@ -468,7 +467,7 @@ const SERVER_LAYERS: &[&[&str]] = &[
 
 #[test]
 fn server_uses_only_lower_layers() {
-    let server = root().join("crates/server/src");
+    let server = root().join("crates/server/server/src");
     let mut found = Vec::new();
     collect_sources(&server, &mut found);
     found.retain(|path| !path.ends_with("tests.rs"));
@@ -510,7 +509,7 @@ const PLANNER_LAYERS: &[&[&str]] = &[
 
 /// The production code of each file of the planner, with the file's path below `src`.
 fn planner_sources() -> Vec<(PathBuf, String)> {
-    let planner = root().join("crates/planner/src");
+    let planner = root().join("crates/operator/planner/src");
     let mut found = Vec::new();
     collect_sources(&planner, &mut found);
     assert!(!found.is_empty(), "the planner has moved: update this test");
@@ -595,7 +594,7 @@ fn planner_names_from_above_are_found() {
 
 #[test]
 fn planner_uses_only_lower_layers() {
-    let lib = std::fs::read_to_string(root().join("crates/planner/src/lib.rs")).unwrap();
+    let lib = std::fs::read_to_string(root().join("crates/operator/planner/src/lib.rs")).unwrap();
     let lib = production_lines(&lib).join("\n");
     let mut wrong = Vec::new();
     for (file, code) in planner_sources() {
@@ -613,7 +612,7 @@ fn planner_uses_only_lower_layers() {
 /// The modules in a directory, from the lowest layer up, with the path by which code names that directory.
 const INNER_LAYERS: &[(&str, &str, &[&[&str]])] = &[
     (
-        "crates/backup/src",
+        "crates/operator/backup/src",
         "crate::",
         &[
             &["artifact"],
@@ -627,7 +626,7 @@ const INNER_LAYERS: &[(&str, &str, &[&[&str]])] = &[
         ],
     ),
     (
-        "crates/backup/src/storage",
+        "crates/operator/backup/src/storage",
         "crate::storage::",
         &[
             &["error", "xml"],
@@ -640,7 +639,7 @@ const INNER_LAYERS: &[(&str, &str, &[&[&str]])] = &[
         ],
     ),
     (
-        "crates/replica/src",
+        "crates/server/replica/src",
         "crate::",
         &[
             &["acks", "error", "extensions", "ids", "observer", "pace", "reads"],
@@ -665,7 +664,7 @@ const INNER_LAYERS: &[(&str, &str, &[&[&str]])] = &[
         ],
     ),
     (
-        "crates/planner/src/members",
+        "crates/operator/planner/src/members",
         "crate::members::",
         &[
             &["causes", "denied", "external", "processes"],
@@ -682,7 +681,7 @@ const INNER_LAYERS: &[(&str, &str, &[&[&str]])] = &[
 #[test]
 fn backups_replica_and_members_use_only_lower_layers() {
     // Only the paths in the backup crate's root can name one of its re-exports.
-    let backup_lib = std::fs::read_to_string(root().join("crates/backup/src/lib.rs")).unwrap();
+    let backup_lib = std::fs::read_to_string(root().join("crates/operator/backup/src/lib.rs")).unwrap();
     let backup_lib = production_lines(&backup_lib).join("\n");
     let mut wrong = Vec::new();
     for (directory, path, layers) in INNER_LAYERS {
@@ -794,7 +793,7 @@ fn operator_uses_own_clock() {
     for part in [
         "src/operator/controller",
         "src/operator/runtime/kubernetes",
-        "crates/adapters/src/etcd_client",
+        "crates/operator/adapters/src/etcd_client",
     ] {
         found.push(root().join(format!("{part}.rs")));
         collect_sources(&root().join(part), &mut found);

@@ -191,7 +191,7 @@ async fn google_urls_use_default_credentials_or_gcloud() {
 
 /// A certificate with X.509 version 1, followed by its key. rcgen cannot make one.
 fn version_1_identity() -> &'static str {
-    let all = include_str!("../crates/tls/testdata/certificates.pem");
+    let all = include_str!("../crates/shared/tls/testdata/certificates.pem");
     let from_name = all.split_once("\nversion-1\n").unwrap().1;
     from_name
         .split_inclusive("-----END EC PRIVATE KEY-----")

@@ -107,7 +107,7 @@ build_etcd() {
   for name in server:etcd etcdctl:etcdctl etcdutl:etcdutl; do
     go build -trimpath -ldflags '-s -w' -o "$bin/${name#*:}" "go.etcd.io/etcd/${name%:*}/v3"
   done
-  # The interaction scripts that crates/raft replays.
+  # The interaction scripts that crates/server/raft replays.
   go mod download go.etcd.io/raft/v3
   finished etcd "$versions"
 }
