@@ -1,24 +1,27 @@
 //! Rules of the architecture that the compiler does not check: dependencies between crates, purity, and module headers.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Allowed dependencies. Only the binary of `quorate` may use the server's crates, see below.
-const ARROWS: &[(&str, &[&str])] = &[
-    ("disk", &[]),
-    ("heap", &[]),
-    ("http2", &[]),
-    ("mutant", &[]),
-    ("tls", &[]),
-    ("user-text", &[]),
-    ("proto", &[]),
-    ("tonic-prost-build", &[]),
+/// The folders below `crates`, each with those whose crates it may use.
+const FOLDERS: &[(&str, &[&str])] = &[
+    ("shared", &["shared"]),
+    ("server", &["shared", "server"]),
+    ("operator", &["shared", "operator"]),
+    ("testing", &["shared", "server", "operator", "testing"]),
+];
+
+/// Crates that may use less than their folder allows, with all that they may use. Cargo forbids the other direction.
+const NARROWER: &[(&str, &[&str])] = &[
+    // These decide without any input or output.
     ("raft", &["proto", "mutant"]),
-    ("bolt", &["disk", "mutant"]),
+    ("planner", &["mutant"]),
+    ("http2", &[]),
+    // The log and the database know nothing of each other, or of Raft.
     ("wal", &["disk", "proto", "mutant"]),
     ("state-machine", &["bolt", "disk", "proto", "mutant"]),
     ("replica", &["raft", "wal", "state-machine", "disk", "proto", "mutant"]),
+    // The server reaches Raft, the log and the database only through the replica, which the simulator tests.
     (
         "server",
         &[
@@ -34,54 +37,9 @@ const ARROWS: &[(&str, &[&str])] = &[
             "ctl",
         ],
     ),
-    ("planner", &["mutant"]),
+    // Other operators import the types, and should not have to build our clients.
     ("api", &["planner", "user-text"]),
-    ("archive", &["bolt", "disk", "planner", "proto"]),
-    ("history", &["archive", "user-text"]),
-    ("load-tables", &["proto"]),
-    (
-        "adapters",
-        &["planner", "history", "load-tables", "proto", "tls", "user-text"],
-    ),
-    (
-        "backup",
-        &[
-            "adapters",
-            "api",
-            "planner",
-            "archive",
-            "history",
-            "proto",
-            "tls",
-            "user-text",
-        ],
-    ),
-    (
-        "ctl",
-        &["proto", "tls", "bolt", "wal", "state-machine", "disk", "user-text"],
-    ),
-    (
-        "quorate",
-        &[
-            "server",
-            "ctl",
-            "backup",
-            "adapters",
-            "api",
-            "planner",
-            "archive",
-            "history",
-            "load-tables",
-            "proto",
-            "tls",
-            "user-text",
-            "mutant",
-        ],
-    ),
-    ("simulator", &["replica", "ctl", "disk", "proto", "mutant"]),
-    ("simulator-operator", &["quorate", "archive", "proto", "mutant"]),
-    ("power-cut-writer", &["replica", "disk", "proto", "simulator"]),
-    ("test-support", &[]),
+    // The suites see only what users see.
     ("e2e", &["test-support"]),
 ];
 
@@ -106,6 +64,12 @@ const IMPURE: &[&str] = &[
 
 fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
+}
+
+/// The directories of the crates in one of `FOLDERS`.
+fn crates_in(folder: &str) -> impl Iterator<Item = PathBuf> {
+    let entries = std::fs::read_dir(root().join("crates").join(folder)).unwrap();
+    entries.map(|entry| entry.unwrap().path())
 }
 
 /// Adds all Rust files below a directory.
@@ -232,19 +196,29 @@ fn crates_have_allowed_dependencies() {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let metadata: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     let packages = metadata["packages"].as_array().unwrap();
-    let ours: BTreeSet<&str> = packages.iter().map(short_name).collect();
-    let allowed: BTreeMap<&str, &[&str]> = ARROWS.iter().copied().collect();
+    let folder_of = |name: &str| {
+        let is_in = |folder: &str| root().join("crates").join(folder).join(name).exists();
+        FOLDERS.iter().find(|(folder, _)| is_in(folder))
+    };
+    let is_allowed = |name: &str, used: &str| {
+        if let Some((_, allowed)) = NARROWER.iter().find(|(narrow, _)| *narrow == name) {
+            return allowed.contains(&used);
+        }
+        match (folder_of(name), folder_of(used)) {
+            (Some((_, allowed)), Some((folder, _))) => allowed.contains(folder),
+            // The top-level package contains both programs. `operator_library_does_not_use_server` separates them.
+            (None, Some((folder, _))) => name == "quorate" && *folder != "testing",
+            (_, None) => name == "simulator-operator",
+        }
+    };
+
     let mut wrong = Vec::new();
     for package in packages {
         let name = short_name(package);
-        let Some(allowed) = allowed.get(name) else {
-            wrong.push(format!("{name} is not in the table"));
-            continue;
-        };
         for dependency in package["dependencies"].as_array().unwrap() {
             let used = short_name(dependency);
             let for_tests = dependency["kind"].as_str() == Some("dev");
-            if ours.contains(used) && dependency["path"].is_string() && !for_tests && !allowed.contains(&used) {
+            if dependency["path"].is_string() && !for_tests && !is_allowed(name, used) {
                 wrong.push(format!("{name} -> {used}"));
             }
         }
@@ -260,19 +234,14 @@ fn crates_have_allowed_dependencies() {
 fn operator_library_does_not_use_server() {
     let mut found = Vec::new();
     collect_sources(&root().join("src"), &mut found);
+    let as_prefix = |path: PathBuf| format!("{}::", path.file_name().unwrap().display()).replace('-', "_");
+    let prefixes = Vec::from_iter(crates_in("server").map(as_prefix));
+
     let mut wrong = Vec::new();
     for path in found.iter().filter(|path| !path.ends_with("src/main.rs")) {
         let text = std::fs::read_to_string(path).unwrap();
         for line in text.lines().filter(|line| !line.trim_start().starts_with("//")) {
-            for name in [
-                "server::",
-                "replica::",
-                "state_machine::",
-                "bolt::",
-                "wal::",
-                "raft::",
-                "ctl::",
-            ] {
+            for name in &prefixes {
                 let used = line
                     .trim_start()
                     .strip_prefix("use ")
