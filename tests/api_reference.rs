@@ -37,8 +37,6 @@ const FIRST: &[&str] = &[
     "phase",
     "conditions",
 ];
-/// The operator's own state.
-const INTERNAL: &[&str] = &["journal"];
 /// Fields with a type of Kubernetes, by the end of their path.
 const UPSTREAM_TYPES: &[(&str, &str, &str)] = &[
     ("resources", "ResourceRequirements", "core"),
@@ -123,8 +121,7 @@ fn items(field: &JSONSchemaProps) -> Option<&JSONSchemaProps> {
 }
 
 fn write_fields(text: &mut String, prefix: &str, schema: &JSONSchemaProps) {
-    let fields = schema.properties.iter().flatten();
-    let mut fields: Vec<_> = fields.filter(|(name, _)| !INTERNAL.contains(&name.as_str())).collect();
+    let mut fields: Vec<_> = schema.properties.iter().flatten().collect();
     fields.sort_by_key(|(name, _)| FIRST.iter().position(|first| first == name).unwrap_or(FIRST.len()));
     for (name, field) in fields {
         let path = format!("{prefix}{name}");

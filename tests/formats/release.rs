@@ -1,5 +1,6 @@
 //! Reads the fixtures that `release/fixtures.sh` has saved.
 
+use quorate::api::journal::OBSOLETE;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -64,7 +65,7 @@ pub fn assert_kept(stored: &Value, decoded: &impl Serialize) {
     assert!(contains(&written, stored), "stored:  {stored}\nwritten: {written}");
 }
 
-/// An object with the documented spellings of its defaults, and without `method`, which has no effect.
+/// An object with the documented spellings of its defaults, and without the fields that have no effect.
 fn as_written_now(mut stored: Value) -> Value {
     for (path, old, new) in [
         ("/spec/compression", "zstd", Some("Zstd")),
@@ -75,6 +76,12 @@ fn as_written_now(mut stored: Value) -> Value {
     ] {
         if let Some(value) = stored.pointer_mut(path).filter(|value| value.as_str() == Some(old)) {
             *value = new.into();
+        }
+    }
+    // A journal drops these fields. The status of a local cluster had a copy of the journal.
+    for path in OBSOLETE.iter().chain(&[".journal"]) {
+        if let Some(value) = stored.pointer_mut(&path.replace('.', "/")) {
+            *value = Value::Null;
         }
     }
     stored

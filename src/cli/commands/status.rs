@@ -95,9 +95,7 @@ pub async fn run(selection: &Selection, options: &Options, output: Format) -> an
     } else {
         join_all(known.iter().map(|known| Evidence::gather(&*backend, known, &operator))).await
     };
-    for ((mut cluster, backups), evidence) in known.into_iter().zip(backups).zip(evidence) {
-        // The local runtime stores the journal in the status. It is internal, and does not belong in the output.
-        cluster.status.journal = None;
+    for ((cluster, backups), evidence) in known.into_iter().zip(backups).zip(evidence) {
         let namespace = if options.all_namespaces {
             cluster.namespace.clone()
         } else {

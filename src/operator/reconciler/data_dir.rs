@@ -20,7 +20,6 @@
 //! 4. If the cluster demands authentication, restored or recovered data has it enabled, and has the users of the
 //!    spec, before a member can start from it.
 
-mod copies;
 mod recovery;
 mod users;
 
@@ -40,7 +39,6 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-pub use copies::Copies;
 pub use recovery::{PrivatePorts, Recovered, is_being_replaced};
 pub use users::Users;
 

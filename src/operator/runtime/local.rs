@@ -187,13 +187,6 @@ impl Runtime for LocalRuntime {
     }
 
     async fn record_observation(&mut self, state: &mut ClusterState) -> Result<(), Error> {
-        // A copy that did not fit has filled the disk, so that no record could be written.
-        if state.journal.recovery.is_some() {
-            for member in &state.members {
-                self.copies(&member.name).remove_partial()?;
-            }
-        }
-
         for (name, record) in std::mem::take(&mut self.observer.exits) {
             self.put_process_record(&name, &record)?;
         }

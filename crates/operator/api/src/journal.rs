@@ -155,15 +155,6 @@ pub struct JournalRecord {
     )]
     #[schemars(skip)]
     pub access: planner::credentials::AccessRecord,
-    /// Written by earlier releases, and ignored.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub move_started: Option<i64>,
-    /// Written by earlier releases, and ignored.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub drain_without_room: Option<i64>,
-    /// Written by earlier releases, and ignored.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub failed_with_good_settings: Vec<String>,
     /// Failed steps since the last success.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub failures: Vec<FailureRecord>,
@@ -178,8 +169,8 @@ pub struct JournalRecord {
     pub conditions: Vec<ConditionRecord>,
 }
 
-/// Fields of earlier releases that are ignored on purpose, or derived from other fields.
-const OBSOLETE: [&str; 8] = [
+/// Fields of earlier releases that are ignored on purpose.
+pub const OBSOLETE: [&str; 10] = [
     ".moveStarted",
     ".drainWithoutRoom",
     ".failedWithGoodSettings",
@@ -188,6 +179,8 @@ const OBSOLETE: [&str; 8] = [
     ".updates.image",
     ".updates.previous",
     ".updates.previousImage",
+    ".updates.settings.candidate.wasComplete",
+    ".updates.settings.previous.successor.failure",
 ];
 
 impl JournalRecord {
@@ -296,9 +289,6 @@ pub struct RecoveryRecord {
     pub at: i64,
     pub reason: String,
     pub loss_bound: String,
-    /// How far the archive is replayed on top of `backup`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub target: Option<String>,
     /// The damaged member whose data is salvaged, instead of `backup`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub salvage: Option<String>,
@@ -507,9 +497,6 @@ impl From<&Journal> for JournalRecord {
                     at: millis(r.at),
                 })
                 .collect(),
-            // Only earlier releases set these two fields and `failed_with_good_settings`.
-            move_started: None,
-            drain_without_room: None,
             replacements: j.replacements.clone(),
             revocation: j.revocation.clone(),
             requests: j.requests.clone(),
@@ -517,7 +504,6 @@ impl From<&Journal> for JournalRecord {
             ca_separation: j.ca_separation.clone(),
             access: j.access.clone(),
             fence: j.fence,
-            failed_with_good_settings: Vec::new(),
             headway: j
                 .learner_progress
                 .iter()
@@ -747,8 +733,6 @@ impl From<&RecoveryDecision> for RecoveryRecord {
             salvage,
             token: new.map(|new| new.token.clone()),
             expected,
-            // The restore plan in `ResolverRecord` already names the final revision.
-            target: None,
             basis: d.input_hash.clone(),
             hung: d.hung.clone(),
             dropped_entries: d.dropped_entries.map(u64::cast_signed),
@@ -902,7 +886,6 @@ mod tests {
                 previous: Some(Previous {
                     settings: Default::default(),
                     successor: Default::default(),
-                    failure: None,
                     origin: Some("i".into()),
                     usable_until: at,
                 }),

@@ -1,6 +1,6 @@
 //! `EtcdCluster.status`, converted from a plan.
 //!
-//! Invariant: made from one plan; only the journal is carried over from an older status.
+//! Invariant: it is made from one plan.
 
 mod accessors;
 
@@ -12,7 +12,6 @@ use planner::migration::Outcome;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::journal::{JournalRecord, ResolverRecord};
 use super::schedule::rfc3339;
 use planner::Plan;
 
@@ -116,10 +115,6 @@ pub struct EtcdClusterStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,
-    /// The operator's internal state. Only the local runtime stores it here.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(skip)]
-    pub journal: Option<JournalRecord>,
 }
 
 /// The certificate of a client.
@@ -406,11 +401,6 @@ impl From<&Plan> for EtcdClusterStatus {
                 .collect(),
             restore_request: status.restore_request.clone(),
             disputed_members: status.disputed_members.iter().map(ToString::to_string).collect(),
-            journal: Some(JournalRecord {
-                // This part of the journal is stored only in the cluster's record.
-                resolver: ResolverRecord::default(),
-                ..JournalRecord::from(&plan.journal)
-            }),
         }
     }
 }

@@ -6,6 +6,5 @@ pub(crate) mod program;
 pub(crate) mod quota;
 pub(crate) mod revocation;
 pub(crate) mod rollout;
-pub(crate) mod switches;
 pub(crate) mod update;
 pub(crate) mod volumes;

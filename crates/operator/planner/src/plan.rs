@@ -3,7 +3,7 @@
 use alloc::sync::Arc;
 
 use crate::changes::program::SelectedProgram;
-use crate::changes::{ca_separation, connections, program, quota, revocation, switches, update};
+use crate::changes::{ca_separation, connections, program, quota, revocation, update};
 use crate::data::{identity, recovery, restorable, survey, verification};
 use crate::facts::peer_port;
 use crate::members::{bootstrap, deletion, migration, replacement, resources, retention};
@@ -14,7 +14,7 @@ use crate::vocabulary::credentials::Keeping;
 use crate::vocabulary::requests::Requests;
 use crate::vocabulary::resources::Ensure;
 use crate::vocabulary::survey::SurveyJob;
-use crate::vocabulary::update::Decision;
+use crate::vocabulary::update::{Decision, Updates};
 use crate::{
     BackgroundTask, ClusterSpec, ClusterState, ClusterView, Journal, MemberSettings, Next, Reason, Step, Timestamp,
     fleet, stages,
@@ -91,7 +91,14 @@ struct Target {
 /// Derives the target from the spec as the user has `written` it. This advances the update, which determines the
 /// member settings.
 fn find_target(written: &ClusterSpec, state: &ClusterState, now: Timestamp) -> (Target, Decision) {
-    let written = &switches::with_unhashed_value(written, state);
+    let written = &ClusterSpec {
+        unhashed_quota_compaction: state
+            .journal
+            .updates
+            .as_ref()
+            .is_none_or(Updates::unhashed_quota_compaction),
+        ..written.clone()
+    };
     // Ignore requests that were handled earlier, so that a revert in Git does not repeat them.
     let requested = Requests::of(&state.journal).remove_from(written, state.journal.updates.as_ref());
     let requested = revocation::with_list(&requested, state);

@@ -10,7 +10,7 @@
 //! 4. The survivor's revision is read before a server runs on it. Leases expire in that server, which adds revisions
 //!    that would hide later writes in a store.
 
-use super::{Copies, DataDir, Error, NewMember, RevisionFloor, SNAPSHOT, json, text};
+use super::{DataDir, Error, NewMember, RevisionFloor, SNAPSHOT, json, text};
 use crate::etcd_client::{Connections, ServerError};
 use crate::system::{files, process};
 use std::path::{Path, PathBuf};
@@ -58,7 +58,6 @@ impl DataDir {
         above_revision: i64,
         hash: &str,
         ports: PrivatePorts,
-        copies: &Copies,
     ) -> Result<Option<Recovered>, Error> {
         let (member_dir, work, mark) = (self.data().join("member"), self.work_dir(), self.file("recovered"));
         // These have the hash in their names, so that the results of an earlier recovery are never read.
@@ -72,7 +71,9 @@ impl DataDir {
                     files::rename(&moved, &place)?;
                 }
             }
-            self.make_room(copies).await?;
+            // Delete what earlier attempts have left.
+            self.prepare_restore()?;
+            self.remove_work_files()?;
             let at_loss = self.revision_at_loss(&revision_at_loss, &result).await?;
             self.create_new_data(member, above_revision, at_loss, ports, &result)
                 .await?;
@@ -116,20 +117,6 @@ impl DataDir {
 
     fn database(&self) -> PathBuf {
         self.data().join("member/snap/db")
-    }
-
-    /// Deletes what earlier attempts have left.
-    async fn make_room(&self, copies: &Copies) -> Result<(), Error> {
-        self.prepare_restore()?;
-        self.remove_work_files()?;
-        copies.remove_partial()?;
-
-        // A copy is dispensable only if the log and the database are still intact.
-        if copies.exist()? {
-            self.inspect().await?;
-            copies.remove()?;
-        }
-        Ok(())
     }
 
     /// Creates the new data directory around the survivor's database, and records the revisions in `result`.

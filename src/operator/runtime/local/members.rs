@@ -10,7 +10,7 @@ use super::{LocalRuntime, arguments, now, ports::Ports, random_uid};
 use crate::api::events::EventReason;
 use crate::backup::recovery::restore::{self, Fetched};
 use crate::operator::reconciler::data_dir;
-use crate::operator::reconciler::data_dir::{Copies, DataDir, NewMember, PrivatePorts, RevisionFloor};
+use crate::operator::reconciler::data_dir::{DataDir, NewMember, PrivatePorts, RevisionFloor};
 use crate::operator::reconciler::runtime::{Error, Event, MemberRuntime, Runtime};
 use crate::operator::reconciler::volume::{Refusal, VolumeState};
 use crate::planner::resources::{member_variables, template};
@@ -35,13 +35,6 @@ impl LocalRuntime {
         DataDir {
             root: self.observer.layout.member(member),
             programs: self.observer.programs.clone(),
-        }
-    }
-
-    pub(super) fn copies(&self, member: &str) -> Copies {
-        Copies {
-            directory: self.observer.layout.copies(),
-            prefix: format!("{member}-"),
         }
     }
 
@@ -364,9 +357,7 @@ impl LocalRuntime {
             self.users(),
         );
         let dir = self.data_dir(member);
-        Ok(dir
-            .recover(&survivor, above_revision, hash, private, &self.copies(member))
-            .await?)
+        Ok(dir.recover(&survivor, above_revision, hash, private).await?)
     }
 
     pub(super) async fn retire(&mut self, member: &str) -> Result<(), Error> {
@@ -400,7 +391,6 @@ impl LocalRuntime {
             .get(member)
             .is_some_and(|retired| retired.uid == volume)
         {
-            self.copies(member).remove()?;
             files::remove(&self.observer.layout.retired(member))?;
             self.observer.record.retired.remove(member);
             self.observer.record.save(&self.observer.layout)?;

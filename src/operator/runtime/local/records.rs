@@ -10,7 +10,6 @@
 //!               client.env status.yaml events.log login/ root/
 //!               members/<name>/        volume.json process.json pid log tls/ data/
 //!               retired/<name>/        the same of a removed member
-//!               copies/<name>-<time>/  data that an earlier release copied before a recovery
 //! ```
 //! Invariants:
 //! 1. A volume's identity is stored beside its data and in cluster.json, so that a missing directory is detected.
@@ -75,11 +74,6 @@ impl Layout {
     /// The directory of a former member.
     pub fn retired(&self, name: &str) -> PathBuf {
         self.root.join("retired").join(name)
-    }
-
-    /// Where data is copied to before a recovery changes it.
-    pub fn copies(&self) -> PathBuf {
-        self.root.join("copies")
     }
 }
 

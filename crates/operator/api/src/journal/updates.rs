@@ -12,19 +12,13 @@ use planner::update::{
 };
 use planner::{MemberSettings, Timestamp};
 
-/// The state of a cluster's updates. Earlier releases read only the hashes, so those are written too.
+/// The state of a cluster's updates.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct UpdatesRecord {
     pub started: String,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub image: Option<String>,
     pub restart_token: String,
     pub started_at: i64,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub previous: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub previous_image: Option<String>,
     pub requested: String,
     pub release: String,
     pub is_inherited: bool,
@@ -45,7 +39,7 @@ pub struct UpdatesRecord {
 pub struct SettingsRecord {
     working: MemberSettings,
     candidate: Option<CandidateRecord>,
-    previous: Option<PreviousRecord>,
+    previous: Option<Previous>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_mixed_access: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -58,11 +52,9 @@ struct CandidateRecord {
     settings: MemberSettings,
     origin: Option<String>,
     scope: Scope,
-    /// Ignored. An earlier release requires it after a rollback.
-    was_healthy: bool,
-    /// Written by earlier releases, and ignored.
+    /// Ignored. Commit 7b8004d9 requires it after a rollback.
     #[serde(default)]
-    was_complete: bool,
+    was_healthy: bool,
     db_bytes: u64,
     given_to: BTreeSet<String>,
     retries: u32,
@@ -76,7 +68,6 @@ impl CandidateRecord {
         let candidate = rollout.candidate()?.clone();
         Some(CandidateRecord {
             was_healthy: true,
-            was_complete: false,
             settings: candidate.settings,
             origin: candidate.origin,
             scope: candidate.scope,
@@ -135,39 +126,6 @@ impl AttemptRecord {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct PreviousRecord {
-    settings: MemberSettings,
-    successor: AttemptRecord,
-    origin: Option<String>,
-    usable_until: Timestamp,
-}
-
-impl From<Previous> for PreviousRecord {
-    fn from(previous: Previous) -> Self {
-        PreviousRecord {
-            settings: previous.settings,
-            successor: AttemptRecord::new(previous.successor, previous.failure),
-            origin: previous.origin,
-            usable_until: previous.usable_until,
-        }
-    }
-}
-
-impl From<PreviousRecord> for Previous {
-    fn from(record: PreviousRecord) -> Self {
-        let (successor, failure) = record.successor.into_parts();
-        Previous {
-            settings: record.settings,
-            successor,
-            failure,
-            origin: record.origin,
-            usable_until: record.usable_until,
-        }
-    }
-}
-
 /// How the cluster has fared with a change of the operator.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -182,11 +140,8 @@ pub struct ProbationRecord {
 
 impl From<Updates> for UpdatesRecord {
     fn from(updates: Updates) -> Self {
-        // A reader that cannot decode `settings` falls back to the other fields, so they also have the target and the
-        // settings before it.
+        // A reader that cannot decode `settings` falls back to the hash and the restart token of the target.
         let target = updates.target().clone();
-        let being_replaced = Some(&updates.working).filter(|working| **working != target);
-        let before = being_replaced.or(updates.previous.as_ref().map(|previous| &previous.settings));
         let (pending_since, admitted) = match updates.pending {
             Pending::Nothing => (None, None),
             Pending::Waiting { since } => (Some(since), None),
@@ -195,17 +150,14 @@ impl From<Updates> for UpdatesRecord {
 
         UpdatesRecord {
             started: target.template,
-            image: target.program.image,
             restart_token: target.restart_token,
             started_at: millis(updates.started_at),
-            previous: before.map(|settings| settings.template.clone()),
-            previous_image: before.and_then(|settings| settings.program.image.clone()),
             settings: Some(SettingsRecord {
                 working: updates.working,
                 candidate: CandidateRecord::of(&updates.rollout),
                 has_mixed_access: updates.has_mixed_access,
                 deferred_quota: updates.deferred_quota,
-                previous: updates.previous.map(Into::into),
+                previous: updates.previous,
             }),
             requested: updates.requested.template,
             release: updates.requested.release,
@@ -240,7 +192,7 @@ impl From<UpdatesRecord> for Updates {
             rollout: settings.candidate.map_or(Rollout::Finished, Into::into),
             has_mixed_access: settings.has_mixed_access,
             deferred_quota: settings.deferred_quota,
-            previous: settings.previous.map(Into::into),
+            previous: settings.previous,
             started_at: moment(record.started_at),
             requested: Requested {
                 template: record.requested,

@@ -25,8 +25,8 @@
 //! - `reject login|certificate|connection SECONDS`: all members serve, but deny the operator access
 //! - `data NAME lost|corrupt|foreign`, `alarm NAME nospace|corrupt`, `leader NAME`,
 //!   `db NAME SIZE USED LIVE [frees [cuts] [refuses]]` (MiB), `sick NAME on|off`
-//! - `variables` prints those of the members; `earlier-record` removes them from the record, and `lose-settings` all
-//!   member settings
+//! - `variables` prints those of the members; `unhashed-detect` records that their hash stands for `nospace detect`;
+//!   `lose-settings` removes all member settings from the record
 //! - `recorder REVISION`: the policies are continuous, and their recorders are stuck at that revision
 //! - `delete-keys N` raises the revision by N, which is possible without space too
 //! - `unschedulable spec`: members with the settings of the current spec wait for a node
@@ -124,9 +124,14 @@ impl Script {
                 let (name, route) = (rest[0].into(), Route::OldMembers);
                 self.world.services = vec![AdoptedService { name, route }];
             }
-            "earlier-record" => {
+            "unhashed-detect" => {
                 let updates = self.world.journal.updates.as_mut().ok_or("no settings are recorded")?;
-                updates.working.quota_compaction = None;
+                let switch = updates
+                    .working
+                    .quota_compaction
+                    .as_mut()
+                    .ok_or("no switch is recorded")?;
+                (switch.is_on, switch.unhashed) = (false, false);
             }
             "lose-settings" => self.world.journal.updates = None,
             "variables" => {

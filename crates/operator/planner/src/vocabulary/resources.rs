@@ -160,8 +160,8 @@ pub fn member_flags(spec: &ClusterSpec) -> Vec<(String, String)> {
 
 pub const MEMBER_VARIABLES: [&str; 2] = ["ETCD_QUOTA_COMPACTION", "ETCD_AUTO_DEFRAG"];
 
-/// Settings that reach our server as variables, which older releases ignore. A flag of the user wins, because the
-/// server refuses to have both.
+/// Settings that reach our server as variables. As flags they would change the [`template`] of running members. A flag
+/// of the user wins, because the server refuses to have both.
 pub fn member_variables(spec: &ClusterSpec) -> Vec<(&'static str, String)> {
     let compacts = QuotaCompaction::of(spec).is_on.to_string();
     let all = [

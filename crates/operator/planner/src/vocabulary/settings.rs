@@ -40,30 +40,18 @@ pub struct MemberSettings {
 #[serde(rename_all = "camelCase")]
 pub struct QuotaCompaction {
     pub is_on: bool,
-    /// The value that adds nothing to the [hash](resources::template). The hashes of earlier releases lack the switch,
-    /// so their clusters keep the value that they had at the upgrade, which then restarts no member. In all other
-    /// clusters it is `true`.
+    /// The value that adds nothing to the [hash](resources::template). It is `true`, unless an earlier release has
+    /// recorded `false`. Changing it would restart the members.
     pub unhashed: bool,
 }
 
 impl QuotaCompaction {
     pub(crate) fn of(spec: &ClusterSpec) -> QuotaCompaction {
-        let requested = QuotaCompaction {
+        let stored = spec.stored_settings.as_ref().and_then(|stored| stored.quota_compaction);
+        stored.unwrap_or(QuotaCompaction {
             is_on: spec.maintenance.nospace_auto,
             unhashed: spec.unhashed_quota_compaction,
-        };
-        match &spec.stored_settings {
-            Some(stored) => stored.quota_compaction.unwrap_or(QuotaCompaction::assumed(spec)),
-            None => requested,
-        }
-    }
-
-    /// That of settings which an earlier release has recorded.
-    pub(crate) fn assumed(spec: &ClusterSpec) -> QuotaCompaction {
-        QuotaCompaction {
-            is_on: spec.unhashed_quota_compaction,
-            unhashed: spec.unhashed_quota_compaction,
-        }
+        })
     }
 }
 

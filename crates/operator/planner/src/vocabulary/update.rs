@@ -35,13 +35,12 @@ pub struct Updates {
 }
 
 /// The settings that worked before the current ones.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Previous {
     pub settings: MemberSettings,
     /// The attempt that has replaced them. It still counts crashes.
     pub successor: Attempt,
-    /// The failure from which that attempt has recovered. It is only recorded.
-    pub failure: Option<CandidateFailure>,
     /// The [origin](Candidate::origin) of that change.
     pub origin: Option<String>,
     /// Until when members may return to them without a request.
@@ -120,6 +119,11 @@ impl Updates {
     /// False in the record of an earlier release, which has only a hash and a restart token.
     pub fn has_settings(&self) -> bool {
         !self.working.flags.is_empty()
+    }
+
+    /// See [`QuotaCompaction::unhashed`](super::settings::QuotaCompaction::unhashed).
+    pub(crate) fn unhashed_quota_compaction(&self) -> bool {
+        self.working.quota_compaction.is_none_or(|switch| switch.unhashed)
     }
 
     /// The settings of the last change that has started, even if they have failed.
@@ -229,7 +233,8 @@ pub enum Scope {
 }
 
 /// The evidence against a candidate since its last start or retry.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Attempt {
     pub since: Timestamp,
     /// How often each member had to be started again after it got the settings.

@@ -5,7 +5,7 @@ use crate::backup::jobs::pod;
 use crate::backup::recovery::restore;
 use crate::backup::recovery::survey::{self, message};
 use crate::backup::storage::location::{StoreContext, StoreLocation};
-use crate::operator::reconciler::data_dir::{self, Copies, DataDir, NewMember, PrivatePorts, RevisionFloor, Users};
+use crate::operator::reconciler::data_dir::{self, DataDir, NewMember, PrivatePorts, RevisionFloor, Users};
 use crate::operator::runtime::kubernetes::manifests::cluster_jobs::DAMAGED;
 use crate::planner::access::User;
 use crate::planner::backup::Provenance;
@@ -165,10 +165,6 @@ pub async fn run(command: &DataCommand, root: &Path, exe: &Path) -> Result<Strin
         root: DAMAGED.into(),
         ..dir.clone()
     };
-    let copies = Copies {
-        directory: root.join("copies"),
-        prefix: String::new(),
-    };
 
     match command {
         DataCommand::Salvage => json(
@@ -186,7 +182,7 @@ pub async fn run(command: &DataCommand, root: &Path, exe: &Path) -> Result<Strin
             users,
         } => {
             let member = NewMember::new(name, peer_url, token, users.users()?);
-            json(&dir.recover(&member, *above_revision, mark, PORTS, &copies).await?)
+            json(&dir.recover(&member, *above_revision, mark, PORTS).await?)
         }
         DataCommand::Restore {
             name,

@@ -237,8 +237,6 @@ impl Published {
         status.endpoints = vec![render.client_url(&render.names.client_host())];
         status.external_endpoints.clone_from(&external_addresses.endpoints);
         status.clients = clients;
-        // The journal is kept in the cluster's record.
-        status.journal = None;
 
         let summary = Summary::of(&status);
         // An idle cluster must cost no writes. So new timestamps alone are never published, and changing progress

@@ -2,7 +2,6 @@
 
 use super::urgency;
 use crate::prelude::*;
-use crate::vocabulary::settings::QuotaCompaction;
 use crate::vocabulary::update::{Candidate, CandidateFailure, Evidence, Probation, Rollout, Updates};
 use crate::{ClusterView, MemberSettings, Program};
 
@@ -89,8 +88,6 @@ pub(super) fn stored(view: &ClusterView<'_>, selected: &Program) -> Updates {
     let journal = &view.state.journal;
     let mut updates = journal.updates.clone().unwrap_or_default();
     if updates.has_settings() {
-        let switch = &mut updates.working.quota_compaction;
-        switch.get_or_insert(QuotaCompaction::assumed(view.spec));
         return updates;
     }
 

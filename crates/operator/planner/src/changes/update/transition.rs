@@ -162,7 +162,6 @@ impl Updates {
         self.previous = Some(Previous {
             settings: old,
             successor: candidate.attempt,
-            failure: self.rollout.failure().cloned(),
             origin: candidate.origin,
             usable_until: if may_return {
                 view.now.plus(WATCH_TIME)
