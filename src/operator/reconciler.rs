@@ -8,6 +8,7 @@
 //! 3. Decisions are made by the planner, not here.
 
 pub mod access;
+pub mod arguments;
 pub mod backups;
 pub mod certificates;
 mod client_http;

@@ -5,7 +5,7 @@
 use super::probe::probe;
 use super::release::{TESTDATA, contains};
 use super::schema::{Cursor, Hint};
-use quorate::api::journal::{JournalRecord, SettingsRecord};
+use quorate::api::journal::{ProgramRecord, RecoveryRecord, ResolverRecord, SettingsRecord, UpdatesRecord};
 use quorate::operator::runtime::{kubernetes, local};
 use quorate::planner::{self, journal};
 use serde::de::DeserializeOwned;
@@ -18,7 +18,12 @@ type Fields = BTreeMap<String, String>;
 
 fn stored_fields() -> Fields {
     let types = [
-        fields::<JournalRecord>("journal"),
+        fields::<planner::Journal>("journal"),
+        fields::<ResolverRecord>("journal.resolver"),
+        fields::<Option<RecoveryRecord>>("journal.recovery"),
+        fields::<Option<UpdatesRecord>>("journal.updates"),
+        fields::<Option<ProgramRecord>>("journal.program"),
+        fields::<Option<ProgramRecord>>("journal.previousProgram"),
         fields::<kubernetes::record::VolumeRecord>("volume"),
         fields::<quorate::backup::Manifest>("manifest"),
         fields::<quorate::certificates::CertificateAuthority>("ca"),
@@ -38,7 +43,10 @@ fn stored_fields() -> Fields {
 fn hint(path: &str) -> Option<Hint> {
     Some(match path {
         "journal.access" => Hint::Type(probe::<planner::credentials::AccessRecord>),
+        "journal.clusterID" => Hint::Type(probe::<Option<planner::ClusterId>>),
+        "journal.failures.*.shortage" => Hint::Type(probe::<Option<journal::Shortage>>),
         "journal.fence" => Hint::Type(probe::<journal::Fence>),
+        "journal.members" => Hint::Type(probe::<Vec<journal::KnownMember>>),
         "journal.replacements" => Hint::Type(probe::<planner::replacement::Replacements>),
         "journal.resolver.bootstrap" => Hint::Type(probe::<journal::BootstrapRestore>),
         "journal.resolver.doubtfulTail" => Hint::Type(probe::<journal::DoubtfulTail>),
@@ -51,7 +59,9 @@ fn hint(path: &str) -> Option<Hint> {
         "journal.resolver.surveys" => Hint::Type(probe::<Vec<planner::survey::Survey>>),
         "journal.resolver.survivorIndex" => Hint::Type(probe::<u64>),
         "journal.resolver.watchedArchive" => Hint::Type(probe::<journal::WatchedArchive>),
+        "journal.setbacks" => Hint::Type(probe::<Option<journal::Setbacks>>),
         "journal.updates.settings" => Hint::Type(probe::<SettingsRecord>),
+        "journal.verification" => Hint::Type(probe::<Option<planner::verification::Verification>>),
         "local-cluster.accepted" => Hint::Literal(json!({ "spec": { "replicas": 3 } })),
         "local-cluster.volumes.*" => Hint::Literal(super::literals::local_volume()),
         "volume.note.origin" => Hint::Literal(json!({ "kind": "joiner" })),

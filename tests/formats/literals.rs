@@ -10,11 +10,11 @@ use prost::Message;
 use proto::quoratepb::{ClientLimits, Limits};
 use quorate::api::convert::Accepted;
 use quorate::etcd_client::login::Login;
-use quorate::operator::reconciler::volume::{OriginRecord, Refusal};
+use quorate::operator::reconciler::volume::Refusal;
 use quorate::operator::runtime::local::records::VolumeRecord;
 use quorate::planner::backup::{Fingerprint, Parent};
 use quorate::planner::continuous::Target;
-use quorate::planner::journal::Shortage;
+use quorate::planner::state::Origin;
 use quorate::planner::{ClusterId, Timestamp};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -40,17 +40,17 @@ fn volume_records_keep_their_fields() {
     } = decode(&local_volume());
     assert_eq!((&*uid, &*cluster, created, ports.all()), ("v", "c", 7, [1, 2, 3]));
     assert_eq!((own_disk, refused_print.as_deref()), (true, Some("p")));
-    assert_eq!(state.origin, OriginRecord::Joiner);
+    assert_eq!(state.origin, Origin::Joiner);
 
-    let origins: [OriginRecord; 3] = decode(&json!([
+    let origins: [Origin; 3] = decode(&json!([
         { "kind": "initial", "cluster": ["a"], "token": "t" },
         { "kind": "joiner" },
         { "kind": "restored", "token": "t" },
     ]));
     let origins = origins.map(|origin| match origin {
-        OriginRecord::Initial { cluster, token } => format!("initial {} {token}", cluster[0]),
-        OriginRecord::Joiner => "joiner".to_owned(),
-        OriginRecord::Restored { token } => format!("restored {token}"),
+        Origin::Initial { cluster, token } => format!("initial {} {token}", cluster[0]),
+        Origin::Joiner => "joiner".to_owned(),
+        Origin::Restored { token } => format!("restored {token}"),
     });
     assert_eq!(origins, ["initial a t", "joiner", "restored t"]);
 
@@ -80,10 +80,6 @@ fn login_keeps_its_entries() {
 
 #[test]
 fn values_in_strings_and_names_keep_their_syntax() {
-    for text in ["Nodes", "PodQuota", "VolumeQuota", "SecretQuota"] {
-        let (Shortage::Nodes | Shortage::PodQuota | Shortage::VolumeQuota | Shortage::SecretQuota) =
-            text.parse().expect(text);
-    }
     let targets: [Target; 3] = decode(&json!(["latest", "7", "1970-01-01T00:00:01.234Z"]));
     assert_eq!(
         targets,

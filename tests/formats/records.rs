@@ -9,11 +9,11 @@ use quorate::api::status::EtcdClusterStatus;
 use quorate::api::{EtcdBackup, EtcdCluster, keys};
 use quorate::certificates::{CertificateAuthority, RotationStage};
 use quorate::operator::reconciler::data_dir::Recovered;
-use quorate::operator::reconciler::volume::OriginRecord;
 use quorate::operator::runtime::kubernetes::record::{Record, state_of};
 use quorate::operator::runtime::local;
 use quorate::operator::runtime::local::records::{ClusterRecord, Layout, ProcessRecord, VolumeRecord};
 use quorate::planner::journal::RecoverySource;
+use quorate::planner::state::Origin;
 use quorate::planner::step::RestoreData;
 use quorate::planner::{Journal, MemberSettings, replacement, revocation};
 
@@ -103,7 +103,7 @@ fn kubernetes_record_matches_its_cluster_and_claim() {
         let accepted: Accepted = decode(&record.accepted.unwrap().parse().unwrap());
         assert_eq!(accepted.spec, cluster.spec);
         let bootstrap = record.journal.bootstrap.unwrap();
-        let origin = OriginRecord::Initial {
+        let origin = Origin::Initial {
             cluster: bootstrap.members,
             token: bootstrap.token,
         };

@@ -119,6 +119,7 @@ impl Cursor {
             json!(1.5),
             json!(7),
             json!(TEXT),
+            json!("3.7"),
             json!("2020-01-01T00:00:00Z"),
         ];
         let accepted = candidates.into_iter().find(|value| self.accepts(value));

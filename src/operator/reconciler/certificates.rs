@@ -110,7 +110,7 @@ pub fn first_expiry(description: &str, chain: &str, bundle: &str) -> Option<Cert
     const DEPTH_MAX: usize = 8;
     let end = |certificate: &str| expiry(certificate, description).ok().map(timestamp_of);
     let (chain, trusted) = (pem_blocks(chain), pem_blocks(bundle));
-    let mut link = *chain.first()?;
+    let mut link = chain.first()?;
     let mut first = Certificate {
         not_after: end(link)?,
         description: description.to_owned(),
@@ -118,14 +118,14 @@ pub fn first_expiry(description: &str, chain: &str, bundle: &str) -> Option<Cert
     for _ in 0..DEPTH_MAX {
         // A renewed CA may be listed beside its predecessor of the same name.
         let issuers = chain.iter().chain(&trusted).filter(|ca| has_issued(ca, link));
-        let Some((not_after, issuer)) = issuers.filter_map(|ca| Some((end(ca)?, *ca))).max() else {
+        let Some((not_after, issuer)) = issuers.filter_map(|ca| Some((end(ca)?, ca))).max() else {
             break;
         };
         if not_after < first.not_after {
             let description = format!("the CA of {description}");
             first = Certificate { not_after, description };
         }
-        if trusted.contains(&issuer) {
+        if trusted.contains(issuer) {
             break;
         }
         link = issuer;

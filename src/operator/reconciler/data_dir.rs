@@ -23,13 +23,14 @@
 mod recovery;
 mod users;
 
-use super::volume::{LogRecord, SalvageRecord};
+use super::volume::SalvageRecord;
 use super::{REVISION_MARGIN, exit_log};
 use crate::backup::continuous::replay;
 use crate::backup::recovery::restore::Fetched;
 use crate::planner::backup::{Fingerprint, Provenance};
 use crate::planner::cause::abridge;
 use crate::planner::resolver::{Defect, REBUILD_MARGIN, age_margin};
+use crate::planner::state::LogEnd;
 use crate::planner::{ClusterId, MemberId};
 use crate::system::environment::{Environment, SystemEnvironment};
 use crate::system::files;
@@ -135,7 +136,7 @@ impl DataDir {
     }
 
     /// The end of the write-ahead log.
-    pub async fn inspect(&self) -> Result<LogRecord, Error> {
+    pub async fn inspect(&self) -> Result<LogEnd, Error> {
         json(&self.programs.inspector, &["inspect".into(), text(&self.data())]).await
     }
 

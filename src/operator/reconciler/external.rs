@@ -13,7 +13,7 @@ use crate::operator::reconciler::etcd;
 use crate::operator::reconciler::reported_quota::ReportedQuotas;
 use crate::operator::reconciler::runtime::MemberVolume;
 use crate::operator::reconciler::v2_keys;
-use crate::operator::reconciler::volume::{OriginRecord, VolumeState};
+use crate::operator::reconciler::volume::VolumeState;
 use crate::planner::state::{Data, Health, HealthStatus, Member, Origin, PeerProblem, Process, Tokens};
 use crate::planner::{ClusterId, MemberId, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
@@ -168,7 +168,7 @@ impl ExternalMembers {
     /// Stands for the volume of a member, so that steps can check its identity.
     pub fn volume(&self, member: &str) -> Option<MemberVolume> {
         let known = self.known.iter().find(|known| known.name == member)?;
-        let mut state = VolumeState::new(OriginRecord::Joiner);
+        let mut state = VolumeState::new(Origin::Joiner);
         state.identify(MemberId(known.listed.id), known.cluster);
         Some(MemberVolume {
             uid: String::new(),

@@ -14,12 +14,13 @@
 
 use super::data_dir::Recovered;
 use super::kept;
-use super::volume::{LogRecord, SalvageRecord, VolumeState};
+use super::volume::{SalvageRecord, VolumeState};
 use crate::api::events::EventReason;
 use crate::etcd_client::{self, Connections};
 use crate::planner::backup::Request;
 use crate::planner::credentials::Keeping;
 use crate::planner::resolver::Defect;
+use crate::planner::state::LogEnd;
 use crate::planner::step::{CreateMode, StartMode};
 use crate::planner::survey::SurveyJob;
 use crate::planner::{ClusterSpec, ClusterState, Ensure, Journal, Plan, Timestamp};
@@ -232,7 +233,7 @@ pub trait MemberRuntime: Runtime {
     fn expand_volume(&mut self, member: &str, bytes: u64) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Reads the end of a stopped member's log. Fails with [`Error::Damaged`] if its data is invalid.
-    fn inspect_data(&mut self, member: &str) -> impl Future<Output = Result<LogRecord, Error>> + Send;
+    fn inspect_data(&mut self, member: &str) -> impl Future<Output = Result<LogEnd, Error>> + Send;
 
     /// Finds out what can be salvaged from a member's damaged data, without changing it.
     fn inspect_damage(&mut self, member: &str) -> impl Future<Output = Result<SalvageRecord, Error>> + Send;

@@ -10,12 +10,12 @@
 
 use super::etcd;
 use super::runtime::{Error, MemberRuntime, MemberVolume, Observer, Runtime};
-use super::volume::{OriginRecord, Refusal};
+use super::volume::Refusal;
 use crate::etcd_client::{self, Listed, Member, ServerError, Status};
 use crate::planner::backup::Provenance;
 use crate::planner::resources::template;
 use crate::planner::spec::MinorVersion;
-use crate::planner::state::{AlarmKind, LastWrite};
+use crate::planner::state::{AlarmKind, LastWrite, Origin};
 use crate::planner::step::StartMode;
 use crate::planner::{ClusterId, MemberId, MemberRef, Step};
 use crate::system::clock;
@@ -263,7 +263,7 @@ async fn start_member<R: MemberRuntime>(runtime: &mut R, member: &MemberRef, sta
         StartMode::Resume | StartMode::Fenced if !state.wrote => {
             return Err(Error::refused("the member has no data to resume from"));
         }
-        StartMode::New { .. } if !matches!(state.origin, OriginRecord::Initial { .. }) => {
+        StartMode::New { .. } if !matches!(state.origin, Origin::Initial { .. }) => {
             return Err(Error::refused("the member is not one of the initial members"));
         }
         StartMode::New { .. } | StartMode::Join { .. } if state.wrote => {

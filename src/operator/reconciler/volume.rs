@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "camelCase")]
 pub struct VolumeState {
     /// Why the volume was created.
-    pub origin: OriginRecord,
+    pub origin: Origin,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member_id: Option<MemberId>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -42,7 +42,7 @@ pub struct VolumeState {
     pub has_no_copy: bool,
     /// The end of the current write-ahead log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub log: Option<LogRecord>,
+    pub log: Option<LogEnd>,
     /// Hash of the recovery that made it the only member of its cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovered: Option<String>,
@@ -76,7 +76,7 @@ fn is_false(value: &bool) -> bool {
 
 impl VolumeState {
     /// The state of an empty volume.
-    pub fn new(origin: OriginRecord) -> VolumeState {
+    pub fn new(origin: Origin) -> VolumeState {
         VolumeState {
             origin,
             member_id: None,
@@ -102,7 +102,7 @@ impl VolumeState {
     pub fn created(create: &CreateMode) -> VolumeState {
         VolumeState {
             recovering: create.recovery(),
-            ..VolumeState::new(create.into())
+            ..VolumeState::new(create.origin())
         }
     }
 
@@ -127,7 +127,7 @@ impl VolumeState {
             created,
             member_id: self.member_id,
             cluster_id: self.cluster_id,
-            origin: (&self.origin).into(),
+            origin: self.origin.clone(),
             started: self.started,
             recovered: self.recovered.clone(),
             recovering: self.recovering.clone(),
@@ -144,7 +144,7 @@ impl VolumeState {
 
     /// A volume whose restore has not finished. It holds no member yet, and its creation is repeated.
     pub fn is_partial_restore(&self) -> bool {
-        matches!(self.origin, OriginRecord::Restored { .. }) && !self.wrote
+        matches!(self.origin, Origin::Restored { .. }) && !self.wrote
     }
 }
 
@@ -163,73 +163,6 @@ impl From<&Refusal> for Data {
         match refusal.clone() {
             Refusal::Foreign(found) => Data::Foreign { found },
             Refusal::Corrupt(reason) => Data::Corrupt { reason },
-        }
-    }
-}
-
-/// The stored form of [`Origin`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", tag = "kind")]
-pub enum OriginRecord {
-    /// One of the initial members.
-    Initial {
-        /// Names of all initial members.
-        cluster: Vec<String>,
-        /// `--initial-cluster-token`.
-        token: String,
-    },
-    /// Joins as a learner.
-    Joiner,
-    /// Restored from a backup.
-    Restored {
-        /// `--initial-cluster-token`.
-        token: String,
-    },
-}
-
-impl From<&OriginRecord> for Origin {
-    fn from(record: &OriginRecord) -> Origin {
-        match record.clone() {
-            OriginRecord::Initial { cluster, token } => Origin::Initial { cluster, token },
-            OriginRecord::Joiner => Origin::Joiner,
-            OriginRecord::Restored { token } => Origin::Restored { token },
-        }
-    }
-}
-
-impl From<&CreateMode> for OriginRecord {
-    fn from(create: &CreateMode) -> OriginRecord {
-        match create {
-            CreateMode::Initial { cluster, token } => OriginRecord::Initial {
-                cluster: cluster.clone(),
-                token: token.clone(),
-            },
-            CreateMode::Joiner => OriginRecord::Joiner,
-            CreateMode::Restored { token, .. } => OriginRecord::Restored { token: token.clone() },
-        }
-    }
-}
-
-/// The stored form of [`LogEnd`], as `etcdutl inspect` prints it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LogRecord {
-    /// Term of the last entry.
-    pub term: u64,
-    /// Index of the last entry.
-    pub index: u64,
-    /// Persisted commit index.
-    pub commit: u64,
-    /// Revision of the key space.
-    pub revision: i64,
-}
-
-impl From<LogRecord> for LogEnd {
-    fn from(record: LogRecord) -> LogEnd {
-        LogEnd {
-            term: record.term,
-            index: record.index,
-            commit: record.commit,
-            revision: record.revision,
         }
     }
 }
@@ -305,7 +238,7 @@ mod tests {
 
     #[test]
     fn changed_content_clears_recorded_facts() {
-        let mut state = VolumeState::new(OriginRecord::Joiner);
+        let mut state = VolumeState::new(Origin::Joiner);
         state.refused = Some(Refusal::Corrupt("crc".into()));
         state.copied = Some(Timestamp(1));
         state.member_id = Some(MemberId(10));

@@ -38,11 +38,12 @@ use crate::operator::reconciler::access::{self as users, AccessSync};
 use crate::operator::reconciler::certificates::Rotations;
 use crate::operator::reconciler::data_dir::Recovered;
 use crate::operator::reconciler::runtime::{Error, Event, MemberRuntime, Runtime};
-use crate::operator::reconciler::volume::{LogRecord, SalvageRecord, VolumeState};
+use crate::operator::reconciler::volume::{SalvageRecord, VolumeState};
 use crate::operator::reconciler::{kept, passwords};
 use crate::planner::backup::Request;
 use crate::planner::credentials::Keeping;
 use crate::planner::fleet::{MoveStatus, Turn};
+use crate::planner::state::LogEnd;
 use crate::planner::step::{CreateMode, StartMode, StepKind};
 use crate::planner::survey::SurveyJob;
 use crate::planner::update::Operator;
@@ -549,7 +550,7 @@ impl MemberRuntime for KubernetesRuntime {
         Ok(self.members().expand(member, bytes).await?)
     }
 
-    async fn inspect_data(&mut self, member: &str) -> Result<LogRecord, Error> {
+    async fn inspect_data(&mut self, member: &str) -> Result<LogEnd, Error> {
         self.volume_jobs().inspect(member).await
     }
 

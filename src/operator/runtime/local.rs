@@ -49,12 +49,13 @@ use crate::operator::reconciler::backups::JobInputs;
 use crate::operator::reconciler::certificates::Rotations;
 use crate::operator::reconciler::data_dir::Recovered;
 use crate::operator::reconciler::runtime::{Error, Event, MemberRuntime, Runtime};
-use crate::operator::reconciler::volume::{LogRecord, SalvageRecord, VolumeState};
+use crate::operator::reconciler::volume::{SalvageRecord, VolumeState};
 use crate::operator::reconciler::{self, passwords};
 use crate::planner::backup::Request;
 use crate::planner::credentials::{Keeping, PeerPort};
 use crate::planner::resources::template;
 use crate::planner::spec::Engine;
+use crate::planner::state::LogEnd;
 use crate::planner::step::{CreateMode, StartMode};
 use crate::planner::survey::SurveyJob;
 use crate::planner::{ClusterSpec, ClusterState, Ensure, Journal, Next, Plan, Step, Timestamp};
@@ -411,7 +412,7 @@ impl MemberRuntime for LocalRuntime {
         Ok(self.purge(member, volume)?)
     }
 
-    async fn inspect_data(&mut self, member: &str) -> Result<LogRecord, Error> {
+    async fn inspect_data(&mut self, member: &str) -> Result<LogEnd, Error> {
         match self.data_dir(member).inspect().await {
             Err(error) if error.is_damage() => Err(Error::Damaged(error.to_string())),
             inspected => Ok(inspected?),

@@ -163,7 +163,7 @@ impl CertificateAuthority {
         if let [first, others @ ..] = &pem_blocks(&lost)[..]
             && !others.is_empty()
         {
-            (previous, lost) = (Some(others.concat()), (*first).to_owned());
+            (previous, lost) = (Some(others.concat()), first.clone());
         }
         Ok(CertificateAuthority {
             current: Identity {
@@ -315,10 +315,10 @@ pub fn accepts_certificates_of(trusted: &str, issuers: &str) -> bool {
     };
     let is_accepted = |issuer: &X509Certificate<'_>| {
         let mut cas = pem_blocks(trusted).into_iter();
-        cas.any(|ca| inspect(ca, "the CA", |trusted| accepts(trusted, issuer)).unwrap_or(false))
+        cas.any(|ca| inspect(&ca, "the CA", |trusted| accepts(trusted, issuer)).unwrap_or(false))
     };
     let mut cas = pem_blocks(issuers).into_iter();
-    cas.any(|ca| inspect(ca, "the CA", is_accepted).unwrap_or(false))
+    cas.any(|ca| inspect(&ca, "the CA", is_accepted).unwrap_or(false))
 }
 
 /// Whether a PEM certificate is valid for `name`, which may itself be a wildcard. `what` identifies it in errors.
@@ -330,21 +330,17 @@ pub fn is_valid_for(certificate: &str, name: &str, what: &str) -> Result<bool, E
     })
 }
 
-/// The certificates in a PEM text, with their line ends.
-pub fn pem_blocks(text: &str) -> Vec<&str> {
-    const END: &str = "-----END CERTIFICATE-----";
-    let mut blocks = Vec::new();
-    let mut rest = text;
-    while let (Some(from), Some(to)) = (rest.find("-----BEGIN CERTIFICATE-----"), rest.find(END)) {
-        let to = to + END.len();
-        let to = if rest[to..].starts_with('\n') { to + 1 } else { to };
-        if from >= to {
-            break;
-        }
-        blocks.push(&rest[from..to]);
-        rest = &rest[to..];
-    }
-    blocks
+/// The certificates in a PEM text. As in Go, a damaged one is skipped.
+pub fn pem_blocks(text: &str) -> Vec<String> {
+    // `pem::parse_many` would reject all of them.
+    let starts = text.match_indices("-----BEGIN CERTIFICATE-----");
+    let blocks = starts.filter_map(|(start, _)| pem::parse(&text[start..]).ok());
+    blocks.map(|block| to_pem(block.tag(), block.contents())).collect()
+}
+
+fn to_pem(label: &str, der: &[u8]) -> String {
+    let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
+    pem::encode_config(&pem::Pem::new(label, der), config)
 }
 
 /// Moves the CA with this key to the start of a bundle, for a client that pairs the key with the first certificate.
@@ -466,9 +462,10 @@ mod tests {
 
     #[test]
     fn splits_a_bundle_into_certificates() {
-        let one = "-----BEGIN CERTIFICATE-----\nAA\n-----END CERTIFICATE-----\n";
-        let two = "-----BEGIN CERTIFICATE-----\nBB\n-----END CERTIFICATE-----\n";
+        let one = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
+        let two = "-----BEGIN CERTIFICATE-----\nBBBB\n-----END CERTIFICATE-----\n";
         assert_eq!(pem_blocks(&format!("{one}{two}")), [one, two]);
+        assert_eq!(pem_blocks(&format!("{}{two}", &one[..30])), [two]);
         assert!(pem_blocks("garbage").is_empty());
     }
 

@@ -3,6 +3,7 @@
 pub mod capacity;
 pub(crate) mod choice;
 pub(crate) mod comparison;
+pub(crate) mod hashes;
 pub(crate) mod inquiry;
 pub(crate) mod outdated;
 pub(crate) mod peer_port;

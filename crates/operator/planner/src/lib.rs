@@ -52,7 +52,7 @@ pub use forecast::estimate;
 pub use members::migration;
 pub use report::status::{self, Status};
 pub use vocabulary::{access, credentials, journal, limits, reason, replacement, requests, resources, revocation};
-pub use vocabulary::{settings, space, spec, state, step, survey, update, verification};
+pub use vocabulary::{settings, space, spec, state, step, stored, survey, update, verification};
 
 use facts::view::ClusterView;
 pub use ids::{ClusterId, LineageLabel, MemberId};

@@ -17,6 +17,7 @@ pub mod spec;
 pub mod state;
 pub mod step;
 mod step_kind;
+pub mod stored;
 pub mod survey;
 pub mod update;
 pub mod values;

@@ -14,13 +14,14 @@
 pub mod unreadable;
 
 use crate::api::journal::JournalRecord;
-use crate::operator::reconciler::volume::{OriginRecord, VolumeState};
+use crate::operator::reconciler::volume::VolumeState;
 use crate::operator::runtime::kubernetes::api_client::apply;
 use crate::operator::runtime::kubernetes::api_client::digest::Digest;
 use crate::operator::runtime::kubernetes::api_client::reader::ReadApi;
 use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::names::{CLUSTER_UID, RELEASE, VOLUME};
-use crate::planner::Journal;
+use crate::planner::state::Origin;
+use crate::planner::{Journal, Timestamp};
 use crate::system::clock::{self, Instant};
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -107,9 +108,9 @@ impl Record {
             data.get("volumes").and_then(|text| serde_json::from_str(text).ok());
         // An unreadable record is treated as missing: the volumes and the status are used instead.
         let missing = journal.is_none() || volumes.is_none();
-        let (journal, volumes) = (journal.unwrap_or_default(), volumes.unwrap_or_default());
+        let (journal, volumes) = (Journal::from(&journal.unwrap_or_default()), volumes.unwrap_or_default());
         let mut record = Record {
-            journal: Journal::from(&journal),
+            journal: journal.clone(),
             volumes,
             accepted: data.get("spec").cloned(),
             missing,
@@ -133,14 +134,13 @@ impl Record {
         journal: &Journal,
         release: Option<&String>,
     ) -> Result<(), Failure> {
-        let text = JournalRecord::from(journal);
         self.journal = journal.clone();
         // Other operators learn from the record which release manages the cluster, so a new one is always written.
         let is_same_release = self.release.as_ref() == release;
         if self
             .written
             .as_ref()
-            .is_some_and(|written| is_same_release && !self.has_relevant_change(written, &text))
+            .is_some_and(|written| is_same_release && !self.has_relevant_change(written, journal))
         {
             return Ok(());
         }
@@ -152,7 +152,7 @@ impl Record {
             data: Some(BTreeMap::from([
                 (
                     "journal".to_owned(),
-                    serde_json::to_string_pretty(&text).unwrap_or_default(),
+                    serde_json::to_string_pretty(&JournalRecord::from(journal)).unwrap_or_default(),
                 ),
                 (
                     "volumes".to_owned(),
@@ -176,37 +176,37 @@ impl Record {
 
         self.missing = false;
         self.release = release.cloned();
-        self.note_written(&stored, &text);
+        self.note_written(&stored, journal);
         Ok(())
     }
 
-    fn note_written(&mut self, stored: &ConfigMap, text: &JournalRecord) {
+    fn note_written(&mut self, stored: &ConfigMap, journal: &Journal) {
         self.written = Some(Written {
             resource_version: stored.resource_version().unwrap_or_default(),
-            decisions: self.decisions(text),
-            revision_high_water: text.revision_high_water,
+            decisions: self.decisions(journal),
+            revision_high_water: journal.revision_high_water,
             at: clock::now(),
         });
     }
 
     /// Covers the record with this journal, except for terms, revisions and times.
-    fn decisions(&self, text: &JournalRecord) -> Digest {
-        Digest::of(&(without_progress(text), &self.volumes, &self.accepted))
+    fn decisions(&self, journal: &Journal) -> Digest {
+        Digest::of(&(without_progress(journal), &self.volumes, &self.accepted))
     }
 
     /// Whether storing this journal would change a decision or a fact.
     pub fn is_changed_by(&self, journal: &Journal) -> bool {
-        let decisions = self.decisions(&JournalRecord::from(journal));
+        let decisions = self.decisions(journal);
         self.written
             .as_ref()
             .is_none_or(|written| written.decisions != decisions)
     }
 
-    fn has_relevant_change(&self, written: &Written, text: &JournalRecord) -> bool {
-        if self.decisions(text) != written.decisions || !self.unreadable.warnings.is_empty() {
+    fn has_relevant_change(&self, written: &Written, journal: &Journal) -> bool {
+        if self.decisions(journal) != written.decisions || !self.unreadable.warnings.is_empty() {
             return true;
         }
-        let moved = text.revision_high_water - written.revision_high_water;
+        let moved = journal.revision_high_water - written.revision_high_water;
         moved >= REVISION_WRITE_DELTA || (moved > 0 && clock::since(written.at) >= REVISION_WRITE_INTERVAL)
     }
 
@@ -229,38 +229,38 @@ impl Record {
             .as_ref()
             .is_some_and(|decision| decision.members.contains(&name));
         let step = format!("CreateMember {name}");
-        let being_created = journal.next_since.as_ref().is_some_and(|(what, _)| *what == step)
+        let being_created = journal.next_since.as_ref().is_some_and(|next| next.what == step)
             || journal.failures.iter().any(|failure| failure.step == step);
         // Requested by an operator that then hung, and created after its successor had moved on. Nobody else would ever
         // delete it, and it holds no data.
-        let untouched = state == VolumeState::new(OriginRecord::Joiner);
+        let untouched = state == VolumeState::new(Origin::Joiner);
         self.missing || initial || ((being_created || untouched) && !mutant::planted(Bug::ForgetInterruptedStep))
     }
 }
 
 /// The journal without values that change while nothing happens.
-fn without_progress(text: &JournalRecord) -> JournalRecord {
-    let mut plain = text.clone();
+fn without_progress(journal: &Journal) -> JournalRecord {
+    let mut plain = journal.clone();
     plain.revision_high_water = 0;
     plain.revision_seen = None;
     for member in &mut plain.members {
         (member.term, member.index, member.revision, member.seen) = (0, 0, 0, None);
     }
-    if let Some(led) = &mut plain.last_led {
-        led.at = 0;
+    if let Some(led) = &mut plain.last_leader {
+        led.at = Timestamp::default();
     }
-    plain
+    JournalRecord::from(&plain)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn text(revision: i64) -> JournalRecord {
-        JournalRecord {
+    fn journal(revision: i64) -> Journal {
+        Journal {
             revision_high_water: revision,
-            revision_seen: Some(revision),
-            ..JournalRecord::default()
+            revision_seen: Some(Timestamp(revision.unsigned_abs())),
+            ..Journal::default()
         }
     }
 
@@ -269,18 +269,18 @@ mod tests {
         let record = Record::default();
         let last_written = |age: Duration| Written {
             resource_version: "1".into(),
-            decisions: record.decisions(&text(10)),
+            decisions: record.decisions(&journal(10)),
             revision_high_water: 10,
             at: Instant::now().checked_sub(age).unwrap(),
         };
         let fresh = last_written(Duration::ZERO);
-        assert!(!record.has_relevant_change(&fresh, &text(10)));
-        assert!(!record.has_relevant_change(&fresh, &text(11)));
-        assert!(record.has_relevant_change(&fresh, &text(10 + REVISION_WRITE_DELTA)));
-        assert!(record.has_relevant_change(&last_written(REVISION_WRITE_INTERVAL), &text(11)));
-        let decided = JournalRecord {
-            cluster_id: Some("a".into()),
-            ..text(10)
+        assert!(!record.has_relevant_change(&fresh, &journal(10)));
+        assert!(!record.has_relevant_change(&fresh, &journal(11)));
+        assert!(record.has_relevant_change(&fresh, &journal(10 + REVISION_WRITE_DELTA)));
+        assert!(record.has_relevant_change(&last_written(REVISION_WRITE_INTERVAL), &journal(11)));
+        let decided = Journal {
+            cluster_id: Some(crate::planner::ClusterId(10)),
+            ..journal(10)
         };
         assert!(record.has_relevant_change(&fresh, &decided));
     }

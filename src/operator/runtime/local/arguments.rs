@@ -1,11 +1,11 @@
-//! The arguments of a member: only etcd's flags, so that any etcd-compatible server works.
+//! The URLs and the arguments of a local member.
 //!
 //! Pure. Invariant: `--data-dir=<absolute path>` is one argument, which identifies the process of a member.
 
 use super::ports::Ports;
 use super::records::Layout;
+use crate::operator::reconciler::arguments::{MemberArguments, initial_cluster};
 use crate::planner::ClusterSpec;
-use crate::planner::resources::member_flags;
 use crate::planner::step::StartMode;
 use crate::system::process::{self, Process};
 
@@ -44,62 +44,26 @@ pub fn arguments(
     start: &StartMode,
     fence: Option<u16>,
 ) -> Vec<String> {
-    let client = client_url(desired, ports);
-    let peer = peer_url(desired, ports);
-    let mut all = vec![
-        format!("--name={name}"),
-        marker(layout, name),
-        format!("--listen-client-urls={}", listen_url(desired, ports, fence)),
-        format!("--advertise-client-urls={client}"),
-        format!("--listen-peer-urls={peer}"),
-        format!("--initial-advertise-peer-urls={peer}"),
-        format!("--listen-metrics-urls=http://127.0.0.1:{}", ports.metrics),
-    ];
-
-    let mut initial = |members: &[(String, String)], state: &str| {
-        let list: Vec<String> = members.iter().map(|(name, url)| format!("{name}={url}")).collect();
-        all.push(format!("--initial-cluster={}", list.join(",")));
-        all.push(format!("--initial-cluster-state={state}"));
-    };
-    match start {
-        StartMode::New { initial_cluster, token } => {
-            initial(initial_cluster, "new");
-            all.push(format!("--initial-cluster-token={token}"));
-        }
-        StartMode::Join { initial_cluster, .. } => initial(initial_cluster, "existing"),
-        // A member with data ignores these flags. If the data is gone, `existing` keeps it from bootstrapping a new
-        // cluster (etcd server/etcdserver/bootstrap.go, bootstrapCluster).
-        StartMode::Resume | StartMode::Fenced => initial(&[(name.to_owned(), peer.clone())], "existing"),
+    let peer_url = peer_url(desired, ports);
+    let (members, state) = initial_cluster(name, &peer_url, start);
+    MemberArguments {
+        name,
+        data_dir: &layout.of(name, "data").to_string_lossy(),
+        listen_client_url: listen_url(desired, ports, fence),
+        client_url: client_url(desired, ports),
+        listen_peer_url: peer_url.clone(),
+        peer_url,
+        metrics_url: url(false, ports.metrics),
+        initial_flags: vec![
+            format!("--initial-cluster={members}"),
+            format!("--initial-cluster-state={state}"),
+        ],
+        peer_flags: Vec::new(),
+        tls_dir: &layout.of(name, "tls").to_string_lossy(),
+        revocation_list: &super::removed_clients::list_file(layout).to_string_lossy(),
+        token_key_dir: &layout.file(super::credentials::LOGIN).to_string_lossy(),
     }
-
-    let file = |file: &str| layout.of(name, "tls").join(file).display().to_string();
-    if desired.tls.client.is_some() {
-        all.push(format!("--cert-file={}", file("server.crt")));
-        all.push(format!("--key-file={}", file("server.key")));
-        if desired.tls.client_cert_auth {
-            all.push(format!("--trusted-ca-file={}", file("client-ca.crt")));
-            all.push("--client-cert-auth=true".to_owned());
-        }
-        if desired.checks_revocations() {
-            let list = super::removed_clients::list_file(layout);
-            all.push(format!("--client-crl-file={}", list.display()));
-        }
-    }
-    if desired.tls.peer.is_some() {
-        all.push(format!("--peer-cert-file={}", file("peer.crt")));
-        all.push(format!("--peer-key-file={}", file("peer.key")));
-        all.push(format!("--peer-trusted-ca-file={}", file("peer-ca.crt")));
-        all.push("--peer-client-cert-auth=true".to_owned());
-    }
-
-    let login = layout.file(super::credentials::LOGIN).display().to_string();
-    all.extend(desired.signed_tokens().map(|tokens| tokens.flag(&login)));
-    all.extend(
-        member_flags(desired)
-            .into_iter()
-            .map(|(flag, value)| format!("--{flag}={value}")),
-    );
-    all
+    .build(desired, start)
 }
 
 #[cfg(test)]

@@ -170,7 +170,7 @@ impl LocalObserver {
             disk_full: false,
             health: Health::unhealthy(why, at),
             report: None,
-            log: state.log.map(Into::into),
+            log: state.log,
             salvage: state.salvage.as_ref().map(Into::into),
             last_crash: None,
             is_resizable: false,

@@ -247,10 +247,10 @@ impl ClusterRecord {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::operator::reconciler::volume::OriginRecord;
+    use crate::planner::state::Origin;
 
     fn volume(cluster: &str) -> VolumeRecord {
-        let origin = OriginRecord::Initial {
+        let origin = Origin::Initial {
             cluster: vec!["a".into()],
             token: "t".into(),
         };

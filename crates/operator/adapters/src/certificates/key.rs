@@ -1,8 +1,7 @@
 //! Converts private keys to and from PKCS#8. kubeadm writes RSA keys as PKCS#1,
 //! and k3s and cfssl write elliptic curve keys as SEC 1.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use super::to_pem;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
 use x509_parser::der_parser::parse_der;
@@ -58,11 +57,6 @@ pub fn to_sec1(pem: &str) -> Option<String> {
         &encode(PUBLIC_KEY_FIELD, &public),
     ];
     Some(to_pem("EC PRIVATE KEY", &encode(SEQUENCE, &fields.concat())))
-}
-
-fn to_pem(label: &str, der: &[u8]) -> String {
-    let lines: Vec<String> = der.chunks(48).map(|line| STANDARD.encode(line)).collect();
-    format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n"))
 }
 
 /// A DER value.

@@ -215,7 +215,7 @@ impl CertificateAuthority {
 
         // If the current CA's key was lost, the next CA signs, and the members may not trust it yet. A certificate from
         // any CA in the bundle is then kept.
-        let is_issuer = |ca: &str| has_issued(ca, &leaf.certificate);
+        let is_issuer = |ca: String| has_issued(&ca, &leaf.certificate);
         let is_key_lost = self.current.key.is_empty();
         let is_kept = is_key_lost && pem_blocks(&self.bundle()).into_iter().any(is_issuer);
         if cert.issuer() != ca.subject() && !is_kept {
@@ -482,7 +482,7 @@ mod tests {
                 assert!(signer.now >= *client_end || trusts(&bundle, old_client));
             }
             assert!(
-                trusts(pem_blocks(&bundle)[0], &member),
+                trusts(&pem_blocks(&bundle)[0], &member),
                 "keytool imports only the first CA"
             );
             let signing = signer.ca.signing(Usage::Client);

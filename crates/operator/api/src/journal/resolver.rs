@@ -10,9 +10,9 @@ use planner::journal::{
 };
 use planner::resolver::Link;
 use planner::step::RestoreData;
+use planner::stored::or_default;
 use planner::survey::Survey;
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -79,23 +79,7 @@ impl SetAsideRecord {
     }
 }
 
-/// Writes enums as maps. YAML would give them tags, which [`or_default`] cannot read.
-pub(super) fn as_json<S: serde::Serializer>(value: &impl Serialize, serializer: S) -> Result<S::Ok, S::Error> {
-    let value = serde_json::to_value(value).map_err(serde::ser::Error::custom)?;
-    value.serialize(serializer)
-}
-
-pub(super) fn or_default<'de, D: Deserializer<'de>, T: DeserializeOwned + Default>(
-    deserializer: D,
-) -> Result<T, D::Error> {
-    Ok(serde_json::from_value(serde_json::Value::deserialize(deserializer)?).unwrap_or_default())
-}
-
 impl ResolverRecord {
-    pub(super) fn is_empty(&self) -> bool {
-        *self == ResolverRecord::default()
-    }
-
     pub(super) fn of(journal: &Journal) -> ResolverRecord {
         let (replacement, store_check) = match journal.recovery.as_ref().map(|decision| &decision.from) {
             Some(RecoverySource::Replacement(new)) => (new.data.clone(), None),

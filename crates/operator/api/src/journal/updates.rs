@@ -2,35 +2,31 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::resolver::{as_json, or_default};
-use super::{millis, moment};
+use planner::stored::or_default;
 use planner::update::{
     Attempt, Candidate, CandidateFailure, Pending, Previous, Probation, Requested, Rollout, Scope, Updates, Verdict,
 };
 use planner::{MemberSettings, Timestamp};
 
 /// The state of a cluster's updates.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct UpdatesRecord {
     pub started: String,
     pub restart_token: String,
-    pub started_at: i64,
+    pub started_at: Timestamp,
     pub requested: String,
     pub release: String,
     pub is_inherited: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pending_since: Option<i64>,
+    pub pending_since: Option<Timestamp>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub admitted: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probation: Option<ProbationRecord>,
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "or_default")]
-    #[serde(serialize_with = "as_json")]
-    #[schemars(skip)]
     pub settings: Option<SettingsRecord>,
 }
 
@@ -75,14 +71,18 @@ impl CandidateRecord {
             given_to: candidate.given_to,
             retries: candidate.retries,
             swaps: candidate.swaps,
-            attempt: AttemptRecord::new(candidate.attempt, rollout.failure().cloned()),
+            attempt: AttemptRecord {
+                since: candidate.attempt.since,
+                lost_pods: candidate.attempt.lost_pods,
+                crashes: candidate.attempt.crashes,
+                failure: rollout.failure().cloned(),
+            },
         })
     }
 }
 
 impl From<CandidateRecord> for Rollout {
     fn from(record: CandidateRecord) -> Self {
-        let (attempt, failure) = record.attempt.into_parts();
         let candidate = Candidate {
             settings: record.settings,
             origin: record.origin,
@@ -91,9 +91,13 @@ impl From<CandidateRecord> for Rollout {
             given_to: record.given_to,
             retries: record.retries,
             swaps: record.swaps,
-            attempt,
+            attempt: Attempt {
+                since: record.attempt.since,
+                lost_pods: record.attempt.lost_pods,
+                crashes: record.attempt.crashes,
+            },
         };
-        Rollout::unfinished(candidate, failure)
+        Rollout::unfinished(candidate, record.attempt.failure)
     }
 }
 
@@ -106,33 +110,13 @@ struct AttemptRecord {
     failure: Option<CandidateFailure>,
 }
 
-impl AttemptRecord {
-    fn new(attempt: Attempt, failure: Option<CandidateFailure>) -> AttemptRecord {
-        AttemptRecord {
-            since: attempt.since,
-            lost_pods: attempt.lost_pods,
-            crashes: attempt.crashes,
-            failure,
-        }
-    }
-
-    fn into_parts(self) -> (Attempt, Option<CandidateFailure>) {
-        let attempt = Attempt {
-            since: self.since,
-            lost_pods: self.lost_pods,
-            crashes: self.crashes,
-        };
-        (attempt, self.failure)
-    }
-}
-
 /// How the cluster has fared with a change of the operator.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ProbationRecord {
     pub origin: String,
     pub template: String,
-    pub since: i64,
+    pub since: Timestamp,
     pub is_proven: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
@@ -151,7 +135,7 @@ impl From<Updates> for UpdatesRecord {
         UpdatesRecord {
             started: target.template,
             restart_token: target.restart_token,
-            started_at: millis(updates.started_at),
+            started_at: updates.started_at,
             settings: Some(SettingsRecord {
                 working: updates.working,
                 candidate: CandidateRecord::of(&updates.rollout),
@@ -162,14 +146,14 @@ impl From<Updates> for UpdatesRecord {
             requested: updates.requested.template,
             release: updates.requested.release,
             is_inherited: updates.requested.is_from_release,
-            pending_since: pending_since.map(millis),
+            pending_since,
             admitted,
             probation: updates.probation.map(|probation| ProbationRecord {
                 is_proven: probation.verdict == Verdict::Proven,
                 failure: probation.failure().map(str::to_owned),
                 origin: probation.origin,
                 template: probation.template,
-                since: millis(probation.since),
+                since: probation.since,
             }),
         }
     }
@@ -193,13 +177,13 @@ impl From<UpdatesRecord> for Updates {
             has_mixed_access: settings.has_mixed_access,
             deferred_quota: settings.deferred_quota,
             previous: settings.previous,
-            started_at: moment(record.started_at),
+            started_at: record.started_at,
             requested: Requested {
                 template: record.requested,
                 release: record.release,
                 is_from_release: record.is_inherited,
             },
-            pending: match (record.pending_since.map(moment), record.admitted) {
+            pending: match (record.pending_since, record.admitted) {
                 (None, _) => Pending::Nothing,
                 (Some(since), None) => Pending::Waiting { since },
                 (Some(since), Some(template)) => Pending::Admitted { since, template },
@@ -207,7 +191,7 @@ impl From<UpdatesRecord> for Updates {
             probation: record.probation.map(|probation| Probation {
                 origin: probation.origin,
                 template: probation.template,
-                since: moment(probation.since),
+                since: probation.since,
                 verdict: match probation.failure {
                     Some(why) => Verdict::Failed(why),
                     None if probation.is_proven => Verdict::Proven,

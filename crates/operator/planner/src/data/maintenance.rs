@@ -17,12 +17,12 @@ use crate::facts::capacity::{SHORT_PERCENT, charged_bytes, charged_percent, quot
 use crate::facts::comparison;
 use crate::members::membership;
 use crate::prelude::*;
-use crate::vocabulary::journal::{DatabaseContent, Defragmentation, Journal};
+use crate::vocabulary::journal::{Compaction, DatabaseContent, Defragmentation, Journal, RequestedCompaction};
 use crate::vocabulary::limits::percent;
 use crate::vocabulary::requests::Requests;
 use crate::vocabulary::spec::{AutoCompaction, Engine};
 use crate::vocabulary::state::{AlarmKind, Member, MemberReport};
-use crate::{ClusterView, Next, Reason, Step, Timestamp, safety};
+use crate::{ClusterView, Next, Reason, Step, safety};
 
 /// Interval between compactions while NOSPACE persists.
 const NOSPACE_THROTTLE: Duration = Duration::from_secs(600);
@@ -113,16 +113,16 @@ fn nospace(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     let reason = Reason::NoSpace;
     let disarm = Next::take(Step::disarm(alarm), Reason::NoSpace);
     let revision = view.revision();
-    let is_recent = |(compacted, at): &(i64, Timestamp)| {
+    let is_recent = |last: &Compaction| {
         // During NOSPACE, a higher revision means that keys were deleted, so another compaction can gain space.
-        let throttle = if revision > *compacted {
+        let throttle = if revision > last.revision {
             NOSPACE_DELETED_THROTTLE
         } else {
             NOSPACE_THROTTLE
         };
-        view.now.since(*at) < throttle
+        view.now.since(last.at) < throttle
     };
-    let compacted_at = journal.compacted.filter(is_recent).map(|(_, at)| at);
+    let compacted_at = journal.compacted.filter(is_recent).map(|last| last.at);
     let (fullest, used) = view
         .members_with_reports()
         .map(|(m, a)| (m, charged_percent(view.spec, a)))
@@ -188,7 +188,7 @@ fn has_changed(last: &Defragmentation, report: &MemberReport) -> bool {
 
 /// Whether the operator has compacted since, or the data has halved, as it does if a compaction was still running then.
 fn was_space_freed_since(last: &Defragmentation, report: &MemberReport, journal: &Journal) -> bool {
-    journal.compacted.is_some_and(|(_, at)| at > last.at)
+    journal.compacted.is_some_and(|compacted| compacted.at > last.at)
         || (last.content).is_some_and(|before| report.db_in_use_bytes < before.in_use_bytes / 2)
 }
 
@@ -199,7 +199,7 @@ fn nearly_full(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     // NOSPACE is disarmed as soon as writes fit, which can be before all members have shrunk.
     let rested = journal
         .compacted
-        .is_none_or(|(_, at)| view.now.since(at) >= NEARLY_FULL_THROTTLE);
+        .is_none_or(|last| view.now.since(last.at) >= NEARLY_FULL_THROTTLE);
     if !view.spec.maintenance.operator_frees_space() || !compacts || !rested {
         return None;
     }
@@ -245,8 +245,8 @@ fn compact(view: &ClusterView<'_>, revision: i64, reason: Reason) -> Next {
         .journal
         .next_since
         .as_ref()
-        .filter(|(key, _)| key == wait.name());
-    if since.is_some_and(|(_, since)| view.now.since(*since) >= limit) {
+        .filter(|next| next.what == wait.name());
+    if since.is_some_and(|next| view.now.since(next.at) >= limit) {
         take(revision, reason)
     } else {
         Next::wait(wait, Duration::from_secs(5))
@@ -263,14 +263,18 @@ fn compact_regularly(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         return None;
     }
     let latest = view.reports().map(|a| a.revision).max().filter(|r| *r > 0)?;
-    let Some((revision, since)) = journal.compact_next else {
-        journal.compact_next = Some((latest, view.now));
+    let next = Compaction {
+        revision: latest,
+        at: view.now,
+    };
+    let Some(Compaction { revision, at: since }) = journal.compact_next else {
+        journal.compact_next = Some(next);
         return None;
     };
-    if journal.compacted.is_some_and(|(compacted, _)| compacted >= revision) {
+    if journal.compacted.is_some_and(|last| last.revision >= revision) {
         // Nothing is recorded while nothing is written.
         if latest > revision {
-            journal.compact_next = Some((latest, view.now));
+            journal.compact_next = Some(next);
         }
         return None;
     }
@@ -287,10 +291,13 @@ fn compact_on_request(view: &ClusterView<'_>, journal: &mut Journal) -> Option<N
     }
 
     // The revision is fixed, because under load a recorder never has the latest one.
-    let fixed = pending.filter(|(pending, _)| pending == token);
-    let revision = fixed.map_or(view.revision(), |(_, revision)| revision.min(view.revision()));
-    journal.requested_compaction = Some((token.clone(), revision));
-    let Some((_, at)) = journal.compacted.filter(|(compacted, _)| *compacted >= revision) else {
+    let fixed = pending.filter(|pending| pending.token == *token);
+    let revision = fixed.map_or(view.revision(), |fixed| fixed.revision.min(view.revision()));
+    journal.requested_compaction = Some(RequestedCompaction {
+        token: token.clone(),
+        revision,
+    });
+    let Some(Compaction { at, .. }) = journal.compacted.filter(|last| last.revision >= revision) else {
         return Some(compact(view, revision, Reason::CompactionRequested));
     };
     let pause = FOLLOWER_PAUSE.saturating_sub(view.now.since(at));

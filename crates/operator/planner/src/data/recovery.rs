@@ -40,7 +40,7 @@ use core::time::Duration;
 use mutant::Bug;
 
 use crate::cause::AWAITS_QUORUM;
-use crate::ids::short_hash;
+use crate::facts::hashes::recovery_inputs;
 use crate::prelude::*;
 use crate::vocabulary::journal::{Journal, RecoveryDecision};
 use crate::vocabulary::spec::RecoveryPreference;
@@ -59,19 +59,6 @@ const REQUEUE: Duration = Duration::from_secs(1);
 /// The state of a process is stale until the failure of its node is detected.
 const HANGS: &str = "does not respond; check its node, or restart it";
 
-/// Identifies the settings that the decision with this hash rests on.
-fn input_hash(view: &ClusterView<'_>, hash: &str) -> String {
-    let recovery = &view.spec.recovery;
-    let is_approved = recovery.acknowledged.iter().any(|known| known == hash);
-    let modes = (recovery.automatic, recovery.from_backup_automatic);
-    // The decisions of earlier releases have this form, and must not be withdrawn by an upgrade.
-    let from = match &recovery.from {
-        RecoveryPreference::Backup { name, target: None } => format!("Backup({name:?})"),
-        from => format!("{from:?}"),
-    };
-    short_hash(&format!("{from} {modes:?} {is_approved} {:?}", view.spec.restore))
-}
-
 /// Drops a decision. The next plan starts from the observed state.
 fn withdraw(journal: &mut Journal, decision: &RecoveryDecision, why: &str) -> Next {
     journal.recovery = None;
@@ -89,7 +76,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     if let Some(mut decision) = view.state.journal.recovery.clone() {
         // Decisions of earlier releases have no input hash.
         if decision.input_hash.is_empty() {
-            decision.input_hash = input_hash(view, &decision.hash);
+            decision.input_hash = recovery_inputs(view.spec, &decision.hash);
             journal.recovery = Some(decision.clone());
         }
         return execution::resume(view, journal, &decision);

@@ -78,8 +78,7 @@ pub(crate) fn difference(view: &ClusterView<'_>) -> Option<Reason> {
             .join(" and ")
     };
     let keys = found
-        .keys
-        .as_ref()
+        .different_keys()
         .map(|keys| format!(" in {keys}"))
         .unwrap_or_default();
 

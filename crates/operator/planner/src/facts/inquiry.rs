@@ -90,6 +90,7 @@ impl Inquiry {
         question
     }
 
+    /// It may differ between releases, because another value only makes the operator read the store again.
     pub fn input_hash(&self, view: &ClusterView<'_>, store: &KnownStore) -> String {
         let mut question = self.question(view, store);
         question.known_keys.clear();

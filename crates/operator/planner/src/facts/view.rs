@@ -153,8 +153,8 @@ impl<'a> ClusterView<'a> {
     /// Whether the cluster has served since it was created or woken, before this observation.
     pub(crate) fn has_served(&self) -> bool {
         let mut recorded = self.state.journal.conditions.iter();
-        match recorded.find(|(kind, ..)| *kind == ConditionType::Started) {
-            Some((_, status, _)) => *status == ConditionStatus::True.to_string(),
+        match recorded.find(|known| known.kind == ConditionType::Started) {
+            Some(known) => known.status == ConditionStatus::True.to_string(),
             // The journal is new, lost, or from an earlier release.
             None => self.cluster_id().is_some(),
         }
@@ -220,7 +220,7 @@ impl<'a> ClusterView<'a> {
         let known = || self.state.journal.members.iter().find(|known| known.id == listed.id);
         match (self.member_for(listed), self.migration()) {
             (Some(member), _) => member.external_url.is_some(),
-            (None, Some(_)) => known().is_none_or(|known| known.external_url.is_some()),
+            (None, Some(_)) => known().is_none_or(|known| known.external),
             (None, None) => false,
         }
     }
@@ -425,13 +425,11 @@ impl<'a> ClusterView<'a> {
         let member = self.member_for(listed);
         let report = member.and_then(|m| m.report.as_ref());
         let known = before.iter().find(|k| k.id == listed.id);
-        // `Some` marks the member as external, so an unknown URL is recorded as an empty one.
-        let external_url = self.is_external(listed).then(|| {
-            let observed = member
-                .and_then(|m| m.external_url.clone())
-                .filter(|url| !url.is_empty());
-            observed.or_else(|| known?.external_url.clone()).unwrap_or_default()
-        });
+        let external = self.is_external(listed);
+        let observed_url = member
+            .and_then(|m| m.external_url.clone())
+            .filter(|url| !url.is_empty());
+        let client_url = observed_url.or_else(|| Some(known?.client_url.clone()));
 
         let (term, index, revision, seen) = match (report, known) {
             (Some(report), _) => (report.term, report.index, report.revision, Some(report.at)),
@@ -442,7 +440,8 @@ impl<'a> ClusterView<'a> {
             id: listed.id,
             name,
             learner: listed.learner,
-            external_url,
+            external,
+            client_url: client_url.filter(|_| external).unwrap_or_default(),
             term,
             index,
             revision,

@@ -32,7 +32,7 @@ pub(crate) fn updated(view: &ClusterView<'_>, journal: &Journal, next: &Next, ma
 /// Whether the deadline has passed. In a cluster that matches its spec, it applies to each step or wait of the
 /// maintenance.
 pub(crate) fn is_overdue(view: &ClusterView<'_>, journal: &Journal, next: &Next) -> bool {
-    let of_step = journal.next_since.as_ref().map_or(view.now, |(_, since)| *since);
+    let of_step = journal.next_since.as_ref().map_or(view.now, |next| next.at);
     let since = journal.progress.map_or(of_step, |progress| progress.at);
     is_working(next) && view.now.since(since) >= view.spec.progress_deadline
 }

@@ -175,7 +175,7 @@ pub(crate) fn status(view: &ClusterView<'_>, journal: &Journal, next: &Next) -> 
         quota_percent: percent,
         members: members(view),
         limits: state.limits.clone(),
-        next_since: journal.next_since.as_ref().map(|(_, since)| *since),
+        next_since: journal.next_since.as_ref().map(|next| next.at),
         last_backup: view.newest_backup().map(|run| run.name.clone()),
         disputed_members: view.verification.undecided_members(),
         last_defrag: journal.defragmented.iter().map(|d| d.at).max(),

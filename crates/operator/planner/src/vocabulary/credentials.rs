@@ -87,10 +87,6 @@ pub struct PreparedData {
 }
 
 impl AccessRecord {
-    pub fn is_empty(&self) -> bool {
-        *self == AccessRecord::default()
-    }
-
     /// Takes over the state of the peer port and of the clients' Secrets, as far as they were observed.
     pub fn note(&mut self, observed: &Credentials) {
         if let Some(port) = &observed.peer_port {

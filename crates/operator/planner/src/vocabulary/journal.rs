@@ -10,6 +10,7 @@ use super::revocation::{Revocation, Stage};
 use super::spec::{MinorVersion, Program};
 use super::state::LastWrite;
 use super::step::{RestoreData, Step, StepKind};
+use super::stored::{is_default, or_default, readable_items};
 use super::survey::Survey;
 use super::verification::Verification;
 use crate::backups::backup::Provenance;
@@ -18,89 +19,166 @@ use crate::prelude::*;
 use crate::{ClusterId, MemberId, Next, Timestamp, backoff};
 use alloc::collections::BTreeMap;
 use core::time::Duration;
+use serde::{Deserialize, Serialize};
 
-#[derive(Clone, Debug, Default, PartialEq)]
+/// Store it as the API crate's `JournalRecord`, which adds the fields that are skipped here.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
 pub struct Journal {
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub bootstrap: Option<BootstrapDecision>,
     /// Set when the first member responds.
+    #[serde(
+        rename = "clusterID",
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "or_default"
+    )]
     pub cluster_id: Option<ClusterId>,
     /// The last member list that a quorum confirmed.
+    #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "readable_items")]
     pub members: Vec<KnownMember>,
     /// Since when no quorum confirms anything; none while one does.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub quorum_lost_since: Option<Timestamp>,
+    #[serde(skip_serializing_if = "is_default")]
     pub outage: Outage,
     /// The last leader observed with a quorum.
+    #[serde(rename = "lastLed", skip_serializing_if = "Option::is_none")]
     pub last_leader: Option<LastLeader>,
     /// The highest revision ever observed.
     pub revision_high_water: i64,
     /// When a revision was last observed with a quorum.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub revision_seen: Option<Timestamp>,
     /// The recovery in progress.
+    #[serde(skip)]
     pub recovery: Option<RecoveryDecision>,
     /// A recovery that has changed a survivor, and has given way to another source or misses that survivor's volume.
     /// Only this decision can use the survivor, so it is kept until a cluster serves.
+    #[serde(skip)]
     pub set_aside: Option<RecoveryDecision>,
     /// Set while the cluster is being deleted, if its last writes have to be saved.
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "or_default")]
     pub fence: Option<Fence>,
     /// Objects that could not be restored.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub rejected: Vec<Rejection>,
     /// The last `quorate.dev/restore` request that was fulfilled.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub restored: Option<String>,
     /// What the data was last restored from.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub provenance: Option<Provenance>,
     /// The most recent restores and recoveries, oldest first.
+    #[serde(skip)]
     pub links: Vec<Link>,
     /// The ids of the stores that are known to have the last of them.
+    #[serde(skip)]
     pub recorded_in: Vec<String>,
+    #[serde(skip)]
     pub surveys: Vec<Survey>,
+    #[serde(skip)]
     pub offered_restore: Option<OfferedRestore>,
+    #[serde(skip)]
     pub watched_archive: Option<WatchedArchive>,
-    /// Revision and time of the last compaction by the operator.
-    pub compacted: Option<(i64, Timestamp)>,
+    /// The last compaction by the operator.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub compacted: Option<Compaction>,
     /// The revision up to which history is compacted next, and when it was the latest one. Only for clusters that the
     /// operator compacts regularly.
-    pub compact_next: Option<(i64, Timestamp)>,
-    /// The token of a request to compact and defragment, and its revision. Only until a member is defragmented for it.
-    pub requested_compaction: Option<(String, i64)>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub compact_next: Option<Compaction>,
+    /// Set only until a member is defragmented for the request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub requested_compaction: Option<RequestedCompaction>,
     /// The last old member of an adopted cluster was removed.
+    #[serde(skip_serializing_if = "is_default")]
     pub adopted: bool,
     /// The cluster is adopted, so its members compact only if the spec sets a retention.
+    #[serde(skip_serializing_if = "is_default")]
     pub keeps_history: bool,
+    #[serde(skip_serializing_if = "is_default", deserialize_with = "or_default")]
     pub setbacks: Setbacks,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub defragmented: Vec<Defragmentation>,
+    #[serde(skip_serializing_if = "is_default", deserialize_with = "or_default")]
     pub verification: Verification,
     /// `None` until the cluster has formed.
+    #[serde(skip)]
     pub updates: Option<crate::vocabulary::update::Updates>,
     /// The server that members run.
+    #[serde(skip)]
     pub program: Option<Program>,
     /// The one before, until no member runs it any more.
+    #[serde(skip)]
     pub previous_program: Option<Program>,
     /// The version that the data of all members is compatible with, as of the last observation with a quorum.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub data_version: Option<MinorVersion>,
     /// The downgrade in progress.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub downgrade: Option<Downgrade>,
     /// The last `quorate.dev/move-leader` request that was fulfilled.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub leader_moved: Option<String>,
+    #[serde(rename = "headway", skip_serializing_if = "Vec::is_empty")]
     pub learner_progress: Vec<LearnerProgress>,
+    #[serde(skip_serializing_if = "is_default", deserialize_with = "or_default")]
     pub replacements: crate::vocabulary::replacement::Replacements,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub revocation: Option<Revocation>,
+    #[serde(skip_serializing_if = "is_default")]
     pub requests: crate::vocabulary::requests::Requests,
     /// A restarted operator reports it before it has read the CA again.
+    #[serde(rename = "clientCAChange", skip_serializing_if = "Option::is_none")]
     pub client_ca_change: Option<crate::vocabulary::credentials::CaChange>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub ca_separation: Option<crate::vocabulary::credentials::CaSeparation>,
+    #[serde(skip_serializing_if = "is_default", deserialize_with = "or_default")]
     pub access: crate::vocabulary::credentials::AccessRecord,
     /// Failed steps; cleared when a step succeeds.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub failures: Vec<StepFailure>,
-    /// The current step or wait and its start.
-    pub next_since: Option<(String, Timestamp)>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next_since: Option<NextSince>,
     /// `None` while the cluster matches its spec, or is blocked while no member starts.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub progress: Option<Progress>,
-    /// Conditions with the time of their last change: type, status, since.
-    pub conditions: Vec<(String, String, Timestamp)>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub conditions: Vec<ConditionSince>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Compaction {
+    pub revision: i64,
+    pub at: Timestamp,
+}
+
+/// A request to compact and defragment.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RequestedCompaction {
+    pub token: String,
+    pub revision: i64,
+}
+
+/// The current step or wait and its start.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NextSince {
+    pub what: String,
+    pub at: Timestamp,
+}
+
+/// The last change of a condition.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ConditionSince {
+    #[serde(rename = "type")]
+    pub kind: String,
+    pub status: String,
+    pub at: Timestamp,
 }
 
 /// What is remembered of a loss of quorum until it ends.
-#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Outage {
     /// Part of the hash of every recovery plan, so that an approval does not outlive its outage. Records without it
@@ -110,14 +188,8 @@ pub struct Outage {
     pub stranded: BTreeMap<String, Timestamp>,
 }
 
-impl Outage {
-    pub fn is_empty(&self) -> bool {
-        *self == Outage::default()
-    }
-}
-
 /// How far a deleted cluster is closed to its clients.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
 pub enum Fence {
     Restarting {
@@ -141,7 +213,7 @@ pub enum Fence {
     Abandoned,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum LiftCause {
     #[strum(to_string = "the members could not be closed to clients first")]
@@ -151,7 +223,8 @@ pub enum LiftCause {
 }
 
 /// What has worked against the current attempt of an adoption.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Setbacks {
     /// `bootstrap.adopt.attempt`.
     pub attempt: u32,
@@ -164,21 +237,23 @@ pub struct Setbacks {
     /// How many old members were added since then.
     pub returns: u32,
     /// Why the adoption has stopped.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub stopped: Option<String>,
 }
 
 /// The initial members of the cluster; decided once.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct BootstrapDecision {
     pub members: Vec<String>,
     /// `--initial-cluster-token`.
     pub token: String,
     pub at: Timestamp,
     /// What a restore has resolved, until its member exists.
+    #[serde(skip)]
     pub restore: Option<BootstrapRestore>,
 }
 
-#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct BootstrapRestore {
     pub data: RestoreData,
     /// Hash of the settings that it rests on.
@@ -187,7 +262,7 @@ pub struct BootstrapRestore {
 }
 
 /// The latest state that was last offered for the approval of a `bootstrap.restore`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct OfferedRestore {
     pub revision: i64,
     /// How often that revision has fallen.
@@ -195,7 +270,7 @@ pub struct OfferedRestore {
 }
 
 /// What a new cluster has seen of an archive from another site.
-#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct WatchedArchive {
     /// Hash of the lineage and the stores that are watched. An outage of a store clears it.
@@ -208,17 +283,23 @@ pub struct WatchedArchive {
 }
 
 /// A member as last confirmed by a quorum.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct KnownMember {
     pub id: MemberId,
     pub name: String,
+    #[serde(default)]
     pub learner: bool,
-    /// Where clients reach an external member; empty if that is unknown. The operator's own members have none.
-    pub external_url: Option<String>,
+    /// The operator does not run it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub external: bool,
+    /// Where clients reach an external member. It is empty if that is unknown, and for the operator's own members.
+    #[serde(default, rename = "clientURL", skip_serializing_if = "is_default")]
+    pub client_url: String,
     /// Term, index and revision when it last responded.
     pub term: u64,
     pub index: u64,
     pub revision: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub seen: Option<Timestamp>,
 }
 
@@ -240,22 +321,23 @@ impl Journal {
 
     /// Client URLs of the external members. Endpoints in the spec may be out of date.
     pub fn external_urls(&self) -> impl Iterator<Item = &String> {
-        let urls = self.members.iter().filter_map(|known| known.external_url.as_ref());
+        let urls = self.members.iter().map(|known| &known.client_url);
         urls.filter(|url| !url.is_empty())
     }
 
     /// Whether there are members, and none of them is the operator's.
     pub fn has_only_external_members(&self) -> bool {
-        !self.members.is_empty() && self.members.iter().all(|known| known.external_url.is_some())
+        !self.members.is_empty() && self.members.iter().all(|known| known.external)
     }
 }
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LastLeader {
     pub leader: MemberId,
     /// When the leader last reported, or when it was seen to lead without a report.
     pub at: Timestamp,
     /// Voters that were already proven lost at that time.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gone: Vec<MemberId>,
 }
 
@@ -283,7 +365,7 @@ pub struct RecoveryDecision {
 }
 
 /// The uncommitted end of a survivor's log, if another leader may have given its revisions to other writes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct DoubtfulTail {
     pub entries: u64,
@@ -293,11 +375,13 @@ pub struct DoubtfulTail {
     pub is_superseded: bool,
 }
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Rejection {
     /// The id of a store, a slash, and the key of an object in it. Earlier releases stored a checksum, which no store
     /// matches.
+    #[serde(rename = "checksum")]
     pub subject: String,
+    #[serde(rename = "reason")]
     pub why: String,
     pub at: Timestamp,
 }
@@ -324,7 +408,7 @@ pub enum RecoverySource {
 }
 
 /// The comparison of a survivor with the stores.
-#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum StoreCheck {
     /// `accepted` is what the decided plan has said about the stores.
@@ -363,7 +447,7 @@ impl RecoverySource {
 }
 
 /// A backup or salvaged data, restored into a new member.
-#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Replacement {
     /// `None` if an earlier release has decided to restore a backup. Such a recovery is planned again, unless its data
     /// is in place.
@@ -374,17 +458,19 @@ pub struct Replacement {
     pub token: String,
 }
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Defragmentation {
     pub member: String,
     pub at: Timestamp,
     /// The `quorate.dev/defrag` annotation at that time.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub token: String,
     /// What the database held before.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub content: Option<DatabaseContent>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct DatabaseContent {
     pub revision: i64,
@@ -393,7 +479,7 @@ pub struct DatabaseContent {
     pub file_bytes: u64,
 }
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Downgrade {
     pub to: MinorVersion,
     /// When the spec first asked for it.
@@ -401,7 +487,7 @@ pub struct Downgrade {
 }
 
 /// The last substantial progress of a learner.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LearnerProgress {
     pub member: String,
     /// Entries behind the leader at that time. Progress is recorded again when the lag has halved.
@@ -409,7 +495,7 @@ pub struct LearnerProgress {
     pub at: Timestamp,
 }
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StepFailure {
     /// [`Step::key`].
     pub step: String,
@@ -418,6 +504,7 @@ pub struct StepFailure {
     pub at: Timestamp,
     pub error: String,
     /// Set if a quota has rejected the step.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "or_default")]
     pub shortage: Option<Shortage>,
 }
 
@@ -439,7 +526,7 @@ impl StepFailure {
 }
 
 /// What a new member lacks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display, strum::EnumString)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Shortage {
     Nodes,
     PodQuota,
@@ -448,7 +535,7 @@ pub enum Shortage {
 }
 
 /// The last progress toward a spec.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
     pub generation: i64,
     pub at: Timestamp,
@@ -468,7 +555,7 @@ impl Journal {
         }
 
         match step {
-            Step::Compact { revision } => self.compacted = Some((*revision, now)),
+            &Step::Compact { revision } => self.compacted = Some(Compaction { revision, at: now }),
             Step::Defragment { member, token, content } => {
                 self.defragmented.retain(|d| d.member != member.name);
                 self.defragmented.push(Defragmentation {
@@ -633,22 +720,26 @@ impl Journal {
 
     /// Records when the current step or wait started.
     pub(crate) fn note_next(&mut self, next: &Next, now: Timestamp) {
-        let text = next_key(next);
-        if self.next_since.as_ref().is_none_or(|(known, _)| *known != text) {
-            self.next_since = Some((text, now));
+        let what = next_key(next);
+        if self.next_since.as_ref().is_none_or(|known| known.what != what) {
+            self.next_since = Some(NextSince { what, at: now });
         }
     }
 
     /// Since when a condition has had this status. `None` if it has had another one, or is new.
     pub(crate) fn condition_since(&self, kind: &str, status: &str) -> Option<Timestamp> {
-        let (_, known, since) = self.conditions.iter().find(|(known, ..)| known == kind)?;
-        (known == status).then_some(*since)
+        let known = self.conditions.iter().find(|known| known.kind == kind)?;
+        (known.status == status).then_some(known.at)
     }
 
-    pub(crate) fn note_condition(&mut self, kind: &str, status: String, since: Timestamp) {
-        match self.conditions.iter_mut().find(|(known, ..)| known == kind) {
-            Some(entry) => (entry.1, entry.2) = (status, since),
-            None => self.conditions.push((kind.to_string(), status, since)),
+    pub(crate) fn note_condition(&mut self, kind: &str, status: String, at: Timestamp) {
+        match self.conditions.iter_mut().find(|known| known.kind == kind) {
+            Some(known) => (known.status, known.at) = (status, at),
+            None => self.conditions.push(ConditionSince {
+                kind: kind.into(),
+                status,
+                at,
+            }),
         }
     }
 

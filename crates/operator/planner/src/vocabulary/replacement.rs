@@ -41,9 +41,3 @@ pub enum Stage {
     /// Why the last attempt was given up. The next one is queued at the deadline.
     Failed(String),
 }
-
-impl Replacements {
-    pub fn is_empty(&self) -> bool {
-        *self == Replacements::default()
-    }
-}

@@ -28,10 +28,6 @@ const MOVE_LEADER: &str = "move-leader";
 pub struct Requests(BTreeMap<String, Vec<String>>);
 
 impl Requests {
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     /// The journal's list, with the requests that its other fields record.
     pub(crate) fn of(journal: &Journal) -> Requests {
         let defragmented = journal.defragmented.iter().rfind(|done| !done.token.is_empty());

@@ -198,6 +198,19 @@ impl fmt::Display for MinorVersion {
     }
 }
 
+impl serde::Serialize for MinorVersion {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> serde::Deserialize<'de> for MinorVersion {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<MinorVersion, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        MinorVersion::parse(&text).ok_or_else(|| serde::de::Error::custom(format!("{text:?} is not a version")))
+    }
+}
+
 impl Program {
     /// The version of etcd whose data it reads and writes.
     pub fn minor_version(&self) -> MinorVersion {

@@ -279,7 +279,8 @@ pub enum Topology {
 }
 
 /// How the volume got its data; recorded on the volume.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "camelCase", tag = "kind")]
 pub enum Origin {
     /// Created by the static bootstrap.
     Initial {
@@ -526,8 +527,8 @@ pub struct Crash {
     pub was_killed: bool,
 }
 
-/// The last entry of a member's log, read offline.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The last entry of a member's log, as `etcdutl inspect` prints it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct LogEnd {
     pub term: u64,
     pub index: u64,

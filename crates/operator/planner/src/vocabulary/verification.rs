@@ -2,6 +2,7 @@
 
 use alloc::collections::BTreeMap;
 use core::fmt;
+use serde::{Deserialize, Serialize};
 
 use crate::prelude::*;
 use crate::{MemberId, Timestamp};
@@ -58,25 +59,29 @@ impl fmt::Display for DifferentKeys {
 }
 
 /// What the comparisons have shown so far. It is part of the journal.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Verification {
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub last: Option<LastComparison>,
     /// When each member last agreed with another one. For a single voter, when it last verified its checksums.
     pub verified: BTreeMap<MemberId, Timestamp>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub difference: Option<Difference>,
 }
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LastComparison {
     pub at: Timestamp,
     pub generation: i64,
     pub compared: Vec<MemberId>,
     pub failed: Vec<MemberId>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
 }
 
 /// Listed members that have different data.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Difference {
     /// When it was first found. The annotation `quorate.dev/trust` names this time, so that it cannot decide a later
     /// difference.
@@ -84,11 +89,21 @@ pub struct Difference {
     /// At least two groups of members with equal data.
     pub groups: Vec<Vec<MemberId>>,
     /// The first group has the correct data. Otherwise it is unknown which one has.
+    #[serde(rename = "decided")]
     pub is_decided: bool,
-    pub keys: Option<DifferentKeys>,
+    /// The number of keys that differ, if it is known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key_count: Option<u64>,
+    /// See [`DifferentKeys::first`].
+    pub keys: Vec<String>,
 }
 
 impl Difference {
+    pub(crate) fn different_keys(&self) -> Option<DifferentKeys> {
+        let (count, first) = (self.key_count?, self.keys.clone());
+        Some(DifferentKeys { count, first })
+    }
+
     pub(crate) fn token(&self) -> String {
         (self.since.0 / 1000).to_string()
     }

@@ -359,13 +359,12 @@ impl CertificateOrigin {
 
 /// Trusts the CAs of all certificates everywhere: an issuer may have several, or change them between two certificates.
 fn trust_all(provided: &mut BTreeMap<String, Access>) {
-    let mut all: Vec<&str> = Vec::new();
+    let mut bundle = String::new();
     for ca in provided.values().flat_map(|one| pem_blocks(&one.ca_bundle)) {
-        if !all.contains(&ca.trim_end()) {
-            all.push(ca.trim_end());
+        if !bundle.contains(&ca) {
+            bundle.push_str(&ca);
         }
     }
-    let bundle = all.join("\n") + "\n";
     for one in provided.values_mut() {
         one.ca_bundle.clone_from(&bundle);
     }

@@ -61,7 +61,7 @@ pub fn track(
     // A certificate works until it expires or its CA's rotation stops waiting. `None` if its CA is not in `bundle`.
     let usable_until = |chain: &str| -> Result<Option<Timestamp>, Error> {
         let end = timestamp_of(certificates::expiry(chain, "a client")?);
-        let is_issuer = |ca: &&&str| pem_blocks(chain).iter().any(|link| has_issued(ca, link));
+        let is_issuer = |ca: &&String| pem_blocks(chain).iter().any(|link| has_issued(ca, link));
         let deadline = ca_bundle.iter().find(is_issuer).map(|ca| rotation_deadline(ca, policy));
         Ok(deadline.transpose()?.map(|deadline| deadline.min(end)))
     };

@@ -9,7 +9,7 @@ use crate::backup::jobs::{mounts, pod};
 use crate::operator::reconciler::data_dir::{Recovered, Users};
 use crate::operator::reconciler::exit_log;
 use crate::operator::reconciler::runtime::{Error, Observer};
-use crate::operator::reconciler::volume::{LogRecord, SalvageRecord};
+use crate::operator::reconciler::volume::SalvageRecord;
 use crate::operator::runtime::kubernetes::api_client::apply;
 use crate::operator::runtime::kubernetes::api_client::writer::Writer;
 use crate::operator::runtime::kubernetes::failure::Failure;
@@ -19,6 +19,7 @@ use crate::operator::runtime::kubernetes::names::MEMBER;
 use crate::operator::runtime::kubernetes::objects::{pods, quota, suspension};
 use crate::operator::runtime::kubernetes::observation::observer::KubernetesObserver;
 use crate::planner::backup::Provenance;
+use crate::planner::state::LogEnd;
 use crate::planner::step::{CreateMode, RestoreData};
 use crate::system::clock;
 use k8s_openapi::api::core::v1::Pod;
@@ -49,7 +50,7 @@ pub(crate) struct VolumeJobs<'a> {
 }
 
 impl VolumeJobs<'_> {
-    pub(crate) async fn inspect(&self, member: &str) -> Result<LogRecord, Error> {
+    pub(crate) async fn inspect(&self, member: &str) -> Result<LogEnd, Error> {
         let mut job = self.survivor_job(member, "inspect", Vec::new()).await?;
         job.lifetime = Some(INSPECT_LIFETIME);
         let result = self.wait_for_job(&job, EXCLUSIVE_TIME).await?;

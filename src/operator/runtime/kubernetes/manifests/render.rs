@@ -10,6 +10,7 @@ use super::pod_security;
 use super::pod_settings::PodFields;
 use crate::api::parts::PodTemplate;
 use crate::api::{EtcdCluster, EtcdClusterSpec};
+use crate::operator::reconciler::arguments::{MemberArguments, initial_cluster};
 use crate::operator::reconciler::certificates::{PEER_CLIENT, REVOCATION_LIST};
 use crate::operator::reconciler::volume::VolumeState;
 use crate::operator::runtime::kubernetes::names::{
@@ -19,7 +20,7 @@ use crate::operator::runtime::kubernetes::names::{
 use crate::operator::runtime::kubernetes::objects::containers;
 use crate::operator::runtime::kubernetes::settings::Settings;
 use crate::planner::ClusterSpec;
-use crate::planner::resources::{hashed_variables, member_flags, member_variables, short_hash, template};
+use crate::planner::resources::{hashed_variables, member_variables, short_hash, template};
 use crate::planner::spec::{ClientService, Engine, Issuer, Mode, Program};
 use crate::planner::step::{Placement, StartMode};
 use k8s_openapi::api::core::v1::{
@@ -236,17 +237,9 @@ impl Render {
 
     /// The annotations that a member reads through its environment.
     pub fn initial(&self, member: &str, start: &StartMode) -> BTreeMap<String, String> {
-        let own = [(member.to_owned(), self.peer_url(member))];
-        let (members, state): (&[(String, String)], &str) = match start {
-            StartMode::New { initial_cluster, .. } => (initial_cluster, "new"),
-            StartMode::Join { initial_cluster, .. } => (initial_cluster, "existing"),
-            // The data has precedence. Without data, the member cannot learn the cluster from itself and exits with an
-            // error, instead of bootstrapping again under its old id.
-            StartMode::Resume | StartMode::Fenced => (&own, "existing"),
-        };
-        let list: Vec<String> = members.iter().map(|(name, url)| format!("{name}={url}")).collect();
+        let (members, state) = initial_cluster(member, &self.peer_url(member), start);
         BTreeMap::from([
-            (INITIAL_CLUSTER.to_owned(), list.join(",")),
+            (INITIAL_CLUSTER.to_owned(), members),
             (INITIAL_STATE.to_owned(), state.to_owned()),
         ])
     }
@@ -473,70 +466,47 @@ impl Render {
         volumes
     }
 
-    /// A member's arguments: only etcd's flags, so that any etcd-compatible image works.
     fn arguments(&self, member: &str, start: &StartMode) -> Vec<String> {
         let (client, peer) = (self.desired.tls.client.is_some(), self.desired.tls.peer.is_some());
-        let host = self.names.member_host(member);
-        // The advertised URL is stored in the data, so it stays the same behind a fence.
-        let client_port = if *start == StartMode::Fenced {
-            FENCE_PORT
-        } else {
-            CLIENT_PORT
+        let client_port = match start {
+            StartMode::Fenced => FENCE_PORT,
+            _ => CLIENT_PORT,
         };
-        let mut all = vec![
-            format!("--name={member}"),
-            format!("--data-dir={DATA}"),
-            format!("--listen-client-urls={}", url(client, "0.0.0.0", client_port)),
-            format!("--advertise-client-urls={}", self.client_url(&host)),
-            format!("--listen-peer-urls={}", url(peer, "0.0.0.0", PEER_PORT)),
-            format!("--initial-advertise-peer-urls={}", self.peer_url(member)),
-            format!("--listen-metrics-urls={}", url(false, "0.0.0.0", METRICS_PORT)),
-        ];
-        if let StartMode::New { token, .. } = start {
-            all.push(format!("--initial-cluster-token={token}"));
+        MemberArguments {
+            name: member,
+            data_dir: DATA,
+            listen_client_url: url(client, "0.0.0.0", client_port),
+            client_url: self.client_url(&self.names.member_host(member)),
+            listen_peer_url: url(peer, "0.0.0.0", PEER_PORT),
+            peer_url: self.peer_url(member),
+            metrics_url: url(false, "0.0.0.0", METRICS_PORT),
+            initial_flags: Vec::new(),
+            peer_flags: self.peer_name_flags(),
+            tls_dir: TLS,
+            revocation_list: &format!("{REVOKED}/{REVOCATION_LIST}"),
+            token_key_dir: TOKEN_KEY,
         }
+        .build(&self.desired, start)
+    }
 
-        if client {
-            all.push(format!("--cert-file={TLS}/server.crt"));
-            all.push(format!("--key-file={TLS}/server.key"));
-            if self.desired.tls.client_cert_auth {
-                all.push(format!("--trusted-ca-file={TLS}/client-ca.crt"));
-                all.push("--client-cert-auth=true".to_owned());
-            }
-            if self.desired.checks_revocations() {
-                all.push(format!("--client-crl-file={REVOKED}/{REVOCATION_LIST}"));
-            }
+    /// The SAN check compares the names in a peer's certificate with its source address, and rejects a joining member
+    /// until its name is in DNS. These flags avoid it.
+    fn peer_name_flags(&self) -> Vec<String> {
+        let mut flags = Vec::new();
+        let has_skip_flag = self.trusts_peers_alone();
+        if has_skip_flag {
+            flags.push("--peer-skip-client-san-verification=true".to_owned());
         }
-
-        if peer {
-            all.push(format!("--peer-cert-file={TLS}/peer.crt"));
-            all.push(format!("--peer-key-file={TLS}/peer.key"));
-            all.push(format!("--peer-trusted-ca-file={TLS}/peer-ca.crt"));
-            all.push("--peer-client-cert-auth=true".to_owned());
-            // The SAN check compares the names in a peer's certificate with its source address, and rejects a joining
-            // member until its name is in DNS. It is skipped if the operator issues the peer certificates and the
-            // members have this flag (etcd 3.6 and later).
-            let has_skip_flag = self.trusts_peers_alone();
-            if has_skip_flag {
-                all.push("--peer-skip-client-san-verification=true".to_owned());
-            }
-            // In an adopted cluster, NAT between old and new members changes source addresses, which fails the SAN
-            // check. New members pass the old ones' check with a certificate without names.
-            if self.has_peer_client_certificate() {
-                all.push(format!("--peer-client-cert-file={TLS}/{PEER_CLIENT}.crt"));
-                all.push(format!("--peer-client-key-file={TLS}/{PEER_CLIENT}.key"));
-                // To accept the old members, new ones must skip their own SAN check even on etcd 3.5. That version did
-                // not get `--peer-skip-client-san-verification` above, and has this name for it.
-                if !has_skip_flag {
-                    all.push("--experimental-peer-skip-client-san-verification=true".to_owned());
-                }
+        if self.has_peer_client_certificate() {
+            flags.push(format!("--peer-client-cert-file={TLS}/{PEER_CLIENT}.crt"));
+            flags.push(format!("--peer-client-key-file={TLS}/{PEER_CLIENT}.key"));
+            // To accept the old members, new ones must skip their own SAN check even on etcd 3.5, where the flag has
+            // this name.
+            if !has_skip_flag {
+                flags.push("--experimental-peer-skip-client-san-verification=true".to_owned());
             }
         }
-
-        all.extend(self.desired.signed_tokens().map(|tokens| tokens.flag(TOKEN_KEY)));
-        let flags = member_flags(&self.desired);
-        all.extend(flags.into_iter().map(|(flag, value)| format!("--{flag}={value}")));
-        all
+        flags
     }
 
     /// Whether members connect to their peers with a certificate without names. etcd compares the names in a peer's
@@ -745,8 +715,8 @@ pub(super) fn pre_stop(seconds: i64) -> Lifecycle {
 mod tests {
     use super::*;
     use crate::api::convert;
-    use crate::operator::reconciler::volume::OriginRecord;
     use crate::planner::Timestamp;
+    use crate::planner::state::Origin;
 
     /// Compares the rendered objects of a manifest with a file. UPDATE=1 writes the file.
     fn check(name: &str, manifest: &str) {
@@ -766,7 +736,7 @@ mod tests {
             token: desired.uid.clone(),
         };
         let mut documents = vec![
-            serde_yaml::to_string(&render.claim(&member, &VolumeState::new(OriginRecord::Joiner))),
+            serde_yaml::to_string(&render.claim(&member, &VolumeState::new(Origin::Joiner))),
             serde_yaml::to_string(&render.pod(&member, &start)),
             serde_yaml::to_string(&render.peer_service()),
             serde_yaml::to_string(&render.client_service(&desired.client_service)),

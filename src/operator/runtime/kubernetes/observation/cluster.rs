@@ -406,7 +406,7 @@ impl KubernetesObserver {
             disk_full: false,
             health: Health::unhealthy(why, at),
             report: None,
-            log: state.log.map(Into::into),
+            log: state.log,
             salvage: state.salvage.as_ref().map(Into::into),
             last_crash: pod.and_then(pods::last_crash),
             template: pod.and_then(|pod| pod.annotations().get(TEMPLATE)).cloned(),

@@ -9,10 +9,8 @@
 //! - A replacement is a new member into which a backup or salvaged data is restored.
 
 use super::proposal::completeness;
-use super::{
-    QuorumLoss, REQUEUE, archived, changed_survivors, in_place, input_hash, proposal, stores, wait_for_members,
-    withdraw,
-};
+use super::{QuorumLoss, REQUEUE, archived, changed_survivors, in_place, proposal, stores, wait_for_members, withdraw};
+use crate::facts::hashes::recovery_inputs;
 use crate::members::{evictions, processes};
 use crate::prelude::*;
 use crate::vocabulary::journal::{Journal, RecoveryDecision, RecoverySource, Replacement, Shortage, StoreCheck};
@@ -92,7 +90,7 @@ fn resume_with_survivor(
 
     // An edit of the recovery settings withdraws the decision, unless a survivor is modified and depends on it.
     let has_modified_survivor = view.members().any(is_modified);
-    if decision.input_hash != input_hash(view, &decision.hash) && !has_modified_survivor {
+    if decision.input_hash != recovery_inputs(view.spec, &decision.hash) && !has_modified_survivor {
         return Some(withdraw(journal, decision, SPEC_CHANGED));
     }
     // The published loss may have relied on the data that is damaged.
@@ -259,7 +257,7 @@ fn resume_replacement(
         m.volume.recovering.is_none() || matches!(m.process, Process::Running { .. } | Process::Unknown { .. })
     };
     // A change of the spec withdraws the decision only while the restored member cannot have served.
-    if decision.input_hash != input_hash(view, &decision.hash) && !restored.is_some_and(may_serve) {
+    if decision.input_hash != recovery_inputs(view.spec, &decision.hash) && !restored.is_some_and(may_serve) {
         return withdraw(journal, decision, SPEC_CHANGED);
     }
 

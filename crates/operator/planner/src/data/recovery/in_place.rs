@@ -11,6 +11,7 @@ use super::proposal::Proposal;
 use super::{GRACE_PROVEN, QuorumLoss, lost_for, proposal, stall, stores};
 use crate::backups::backup::{Phase, Policy, Request};
 use crate::backups::resolver::{self, Choice, Resolution, Subject};
+use crate::facts::hashes;
 use crate::facts::inquiry::{self, Answer, Inquiry};
 use crate::ids::short_hash;
 use crate::prelude::*;
@@ -118,9 +119,10 @@ fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
     };
     // The restore changes the cluster id, so an approval is used only once. An approval also ends with the quorum,
     // without which the present state cannot be backed up.
+    let data = hashes::rollback_data(restore.cluster_id, fingerprint);
     let hash = short_hash(&format!(
-        "in place {} {} {} {:?} {fingerprint:?} {}",
-        spec.uid, journal.cluster_id?, request.0, restore.cluster_id, view.quorate
+        "in place {} {} {} {data} {}",
+        spec.uid, journal.cluster_id?, request.0, view.quorate
     ));
     let from = match stores::replacement(view, RestoreData::Backup(restore.clone()), &hash) {
         Ok(new) => RecoverySource::Replacement(new),

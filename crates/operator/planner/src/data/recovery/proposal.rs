@@ -2,7 +2,8 @@
 
 use mutant::Bug;
 
-use super::{QuorumLoss, archived, changed_survivors, input_hash, lost_for, replacement, stuck};
+use super::{QuorumLoss, archived, changed_survivors, lost_for, replacement, stuck};
+use crate::facts::hashes::recovery_inputs;
 use crate::facts::inquiry;
 use crate::ids::short_hash;
 use crate::prelude::*;
@@ -60,7 +61,7 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal, proposal: Pr
         approval_reason,
     } = proposal;
     // Remember the recovery settings, so that the decision can be withdrawn if the user edits them.
-    decision.input_hash = input_hash(view, &decision.hash);
+    decision.input_hash = recovery_inputs(view.spec, &decision.hash);
     let occasion = match decision.request {
         Some(_) => Occasion::Rollback,
         None => Occasion::QuorumLoss,

@@ -75,11 +75,13 @@ impl Verification {
         let was_compared = |group: &Vec<MemberId>| group.iter().any(|id| compared.contains(id));
         let is_complete = known.is_none_or(|known| known.groups.iter().all(was_compared));
         let new_keys = comparison.keys.clone().filter(|_| is_complete);
+        let keys = new_keys.or_else(|| known?.different_keys());
 
         Some(Difference {
             since: known.map_or(view.now, |known| known.since),
             is_decided: self.votes(view, best) > self.votes(view, second),
-            keys: new_keys.or_else(|| known?.keys.clone()),
+            key_count: keys.as_ref().map(|keys| keys.count),
+            keys: keys.unwrap_or_default().first,
             groups,
         })
     }

@@ -10,8 +10,8 @@ use super::{approval, other_site};
 use crate::backups::continuous::Target;
 use crate::backups::resolver::{BackupRef, Choice, RefusalCause, Request, RestorePlan, Subject};
 use crate::cause::abridge;
+use crate::facts::hashes;
 use crate::facts::inquiry::{self, Answer, Inquiry};
-use crate::ids::short_hash;
 use crate::prelude::*;
 use crate::vocabulary::journal::{BootstrapRestore, Journal};
 use crate::vocabulary::reason::{Reason, StartEmpty};
@@ -62,7 +62,7 @@ fn question(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) -
 fn input_hash(view: &ClusterView<'_>, source: &RestoreSource) -> String {
     let origins = view.state.stores.known.iter().filter(|store| store.is_origin);
     let origins: Vec<&str> = origins.map(|store| store.id.as_str()).collect();
-    short_hash(&format!("{source:?} {origins:?}"))
+    hashes::restore_inputs(source, &origins)
 }
 
 /// The recorded result, unless the settings have changed.

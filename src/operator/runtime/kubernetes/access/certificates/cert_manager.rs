@@ -135,7 +135,7 @@ impl CredentialManager<'_> {
             None => text(&data, "ca.crt").filter(|text| !text.is_empty()).or_else(|| {
                 let chain = pem_blocks(&identity.certificate);
                 let last = chain.last().filter(|last| chain.len() > 1 && has_issued(last, last));
-                last.map(|last| (*last).to_owned())
+                last.cloned()
             }),
         };
         let ca_bundle = ca_bundle.ok_or_else(|| {
