@@ -33,6 +33,12 @@ standard_library() {
   existing "$rust_docs/COPYRIGHT-library.html"
 }
 
+ported_code() {
+  printf '\n=== Go sort, ported to Rust for the order of permissions\nLicense: BSD-3-Clause\n'
+  echo 'Source: https://go.dev/src/sort/zsortinterface.go'
+  echo "$PWD/release/licenses/go.txt"
+}
+
 # The paths are those of Debian and Ubuntu, and of Fedora.
 system_libraries() {
   printf '\n=== %s, linked statically\nLicense: LGPL-2.1-or-later\n' "$(getconf GNU_LIBC_VERSION)"
@@ -69,5 +75,6 @@ insert_files() {
   echo "Quorate for $target contains the following third-party software."
   crates
   standard_library
+  ported_code
   [[ $target = *-darwin ]] || system_libraries
 } | insert_files

@@ -24,7 +24,7 @@ buildah() { command buildah --storage-driver vfs --root "$work/storage" --runroo
 check_licences() { # directory
   local text
   cmp "$root/LICENSE" "$1/LICENSE"
-  for text in '=== ring ' 'Rust Project' 'GNU LESSER GENERAL PUBLIC LICENSE'; do
+  for text in '=== ring ' 'Rust Project' 'The Go Authors' 'GNU LESSER GENERAL PUBLIC LICENSE'; do
     grep -qF "$text" "$1/THIRD-PARTY-NOTICES" || fail "$1/THIRD-PARTY-NOTICES lacks '$text'"
   done
 }

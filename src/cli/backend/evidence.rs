@@ -83,17 +83,30 @@ impl Evidence {
     }
 
     pub fn doubt(&self) -> Option<Doubt> {
-        const UNCONFIRMED: &str = "neither a member nor a running operator confirms the stored status";
-        let (phase, reason) = match (&self.read, self.reports_quorum) {
-            (Some(Read::Served { .. }), true) => return None,
-            (Some(Read::Served { .. }), false) => ("Available", "a member serves reads now".to_owned()),
-            (_, false) => return None,
-            (Some(Read::Failed(why)), true) => ("Unavailable", format!("the status reports a quorum, but {why}")),
-            (_, true) if self.operator_runs => return None,
-            (Some(Read::NoResponse(why)), true) => (UNKNOWN, format!("{UNCONFIRMED}: {why}")),
-            (None, true) => (UNKNOWN, UNCONFIRMED.to_owned()),
+        self.contradiction().or_else(|| self.missing_confirmation())
+    }
+
+    /// A member that responds outweighs the status.
+    fn contradiction(&self) -> Option<Doubt> {
+        let (phase, reason) = match self.read.as_ref()? {
+            Read::Served { .. } if !self.reports_quorum => ("Available", "a member serves reads now".to_owned()),
+            Read::Failed(why) if self.reports_quorum => {
+                ("Unavailable", format!("the status reports a quorum, but {why}"))
+            }
+            _ => return None,
         };
         Some(Doubt { phase, reason })
+    }
+
+    /// If no member responds, a reported quorum counts only while an operator runs.
+    fn missing_confirmation(&self) -> Option<Doubt> {
+        const UNCONFIRMED: &str = "neither a member nor a running operator confirms the stored status";
+        let reason = match &self.read {
+            Some(Read::Served { .. } | Read::Failed(_)) => return None,
+            Some(Read::NoResponse(why)) => format!("{UNCONFIRMED}: {why}"),
+            None => UNCONFIRMED.to_owned(),
+        };
+        (self.reports_quorum && !self.operator_runs).then_some(Doubt { phase: UNKNOWN, reason })
     }
 }
 

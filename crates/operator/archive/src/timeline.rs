@@ -260,14 +260,11 @@ impl Timeline {
 
     /// Whether the recorder noticed a change of users or roles after the time `from`, and up to `to`.
     pub fn auth_changed_between(&self, from: u64, to: u64) -> bool {
-        let mut ends = Vec::from_iter(
-            self.segments
-                .iter()
-                .map(|segment| (segment.clock, segment.to, segment.from, segment.auth)),
-        );
-        ends.sort_unstable();
-        let mut pairs = ends.iter().zip(ends.iter().skip(1));
-        pairs.any(|((_, end, _, before), (.., after))| before != after && from < *end && *end <= to)
+        let mut recorded = Vec::from_iter(&self.segments);
+        recorded.sort_unstable_by_key(|segment| (segment.clock, segment.to, segment.from, segment.auth));
+        // The recorder ends a segment when it notices a change.
+        let mut neighbors = recorded.iter().zip(recorded.iter().skip(1));
+        neighbors.any(|(segment, next)| segment.auth != next.auth && from < segment.to && segment.to <= to)
     }
 }
 

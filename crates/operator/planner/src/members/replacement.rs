@@ -108,25 +108,46 @@ fn is_joining(view: &ClusterView<'_>, member: &Member) -> bool {
 }
 
 impl MemberReplacement {
+    /// Takes every transition that is due. A failure without a pause leads to the next attempt in the same call.
     fn advance(&mut self, view: &ClusterView<'_>) {
-        let joining = joining(view).map(|member| member.name.clone());
         if self.stage == Stage::Joining {
-            self.new = self.new.take().or(joining.clone());
-            match Move::of(view, self).map(|planned| planned.failure()) {
-                Some(Some((why, pause))) => self.enter(Stage::Failed(why), view.now.plus(pause)),
-                None if self.has_lost_new_member(view) => self.stage = Stage::Queued,
-                Some(None) | None => {}
-            }
+            self.check_attempt(view);
         }
-        let is_cleaned_up = !self.new_member(view).is_some_and(|new| is_joining(view, new));
-        if matches!(self.stage, Stage::Failed(_)) && view.now >= self.deadline && is_cleaned_up {
+        if self.may_retry(view) {
             self.enter(Stage::Queued, view.now.plus(ROOM_WAIT));
         }
         if self.stage == Stage::Queued && self.delay(view).is_none() {
-            self.attempts = self.attempts.saturating_add(1);
-            self.new = joining;
-            self.enter(Stage::Joining, view.now.plus(START_TIMEOUT));
+            self.start_attempt(view);
         }
+    }
+
+    /// Records the new member, and ends an attempt that cannot succeed.
+    fn check_attempt(&mut self, view: &ClusterView<'_>) {
+        if self.new.is_none() {
+            self.new = joining(view).map(|member| member.name.clone());
+        }
+        let Some(planned) = Move::of(view, self) else {
+            // Only a move is given up. Any other replacement starts again.
+            if self.has_lost_new_member(view) {
+                self.stage = Stage::Queued;
+            }
+            return;
+        };
+        if let Some((why, pause)) = planned.failure() {
+            self.enter(Stage::Failed(why), view.now.plus(pause));
+        }
+    }
+
+    /// Whether the pause after a failed attempt is over, and its learner is gone.
+    fn may_retry(&self, view: &ClusterView<'_>) -> bool {
+        let has_learner = self.new_member(view).is_some_and(|new| is_joining(view, new));
+        matches!(self.stage, Stage::Failed(_)) && view.now >= self.deadline && !has_learner
+    }
+
+    fn start_attempt(&mut self, view: &ClusterView<'_>) {
+        self.attempts = self.attempts.saturating_add(1);
+        self.new = joining(view).map(|member| member.name.clone());
+        self.enter(Stage::Joining, view.now.plus(START_TIMEOUT));
     }
 
     fn enter(&mut self, stage: Stage, deadline: Timestamp) {

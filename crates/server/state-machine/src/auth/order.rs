@@ -4,6 +4,8 @@
 //! permissions with the same key matters: the next grant compares only the first of them, and replaces it or adds
 //! another one. All members of a cluster must agree on it, including those that run etcd. This is therefore the same
 //! algorithm: the pattern-defeating quicksort of Go's `sort/zsortinterface.go`, unchanged since Go 1.19.
+//!
+//! That code is copyright The Go Authors, under the BSD license in `release/licenses/go.txt`.
 
 use std::cmp::Ordering;
 
@@ -26,7 +28,6 @@ struct Sorter<'a, T, F> {
 }
 
 /// The order found while choosing a pivot.
-#[derive(PartialEq, Eq)]
 enum SortedHint {
     Increasing,
     Decreasing,
@@ -38,25 +39,23 @@ impl<T, F: Fn(&T, &T) -> Ordering> Sorter<'_, T, F> {
         (self.compare)(&self.items[a], &self.items[b]) == Ordering::Less
     }
 
-    /// After `bad_max` bad pivots, the rest is sorted with heap sort.
-    fn pdq_sort(&mut self, mut from: usize, mut to: usize, mut bad_max: u32) {
-        let (mut balanced, mut was_partitioned) = (true, true);
+    /// Go's `pdqsort`: a quicksort that recurses into the shorter side, and loops over the longer one.
+    /// `bad_pivots_left` limits the unbalanced partitions, after which heap sort takes over.
+    fn pdq_sort(&mut self, mut from: usize, mut to: usize, mut bad_pivots_left: u32) {
+        // Both describe the previous partition.
+        let (mut was_balanced, mut was_partitioned) = (true, true);
         while to - from > INSERTION_MAX {
-            if bad_max == 0 {
+            if bad_pivots_left == 0 {
                 return self.heap_sort(from, to);
             }
-            if !balanced {
+            if !was_balanced {
                 self.break_patterns(from, to);
-                bad_max -= 1;
+                bad_pivots_left -= 1;
             }
 
-            let (mut pivot, mut hint) = self.choose_pivot(from, to);
-            if hint == SortedHint::Decreasing {
-                self.items[from..to].reverse();
-                pivot = (to - 1) - (pivot - from);
-                hint = SortedHint::Increasing;
-            }
-            if balanced && was_partitioned && hint == SortedHint::Increasing && self.partial_insertion_sort(from, to) {
+            let (pivot, has_sorted_samples) = self.prepare_pivot(from, to);
+            let is_likely_sorted = was_balanced && was_partitioned && has_sorted_samples;
+            if is_likely_sorted && self.partial_insertion_sort(from, to) {
                 return;
             }
 
@@ -69,18 +68,31 @@ impl<T, F: Fn(&T, &T) -> Ordering> Sorter<'_, T, F> {
 
             let middle;
             (middle, was_partitioned) = self.partition(from, to, pivot);
-            let (left, right) = (middle - from, to - middle);
-            balanced = left.min(right) >= (to - from) / 8;
-            if left < right {
-                self.pdq_sort(from, middle, bad_max);
+            let (left_length, right_length) = (middle - from, to - middle);
+            was_balanced = left_length.min(right_length) >= (to - from) / 8;
+            if left_length < right_length {
+                self.pdq_sort(from, middle, bad_pivots_left);
                 from = middle + 1;
             } else {
-                self.pdq_sort(middle + 1, to, bad_max);
+                self.pdq_sort(middle + 1, to, bad_pivots_left);
                 to = middle;
             }
         }
 
         self.insertion_sort(from, to);
+    }
+
+    /// Chooses a pivot, and reverses the range if the sampled elements decrease. Returns the pivot's position, and
+    /// whether the samples are now in order.
+    fn prepare_pivot(&mut self, from: usize, to: usize) -> (usize, bool) {
+        match self.choose_pivot(from, to) {
+            (pivot, SortedHint::Increasing) => (pivot, true),
+            (pivot, SortedHint::Unknown) => (pivot, false),
+            (pivot, SortedHint::Decreasing) => {
+                self.items[from..to].reverse();
+                ((to - 1) - (pivot - from), true)
+            }
+        }
     }
 
     fn insertion_sort(&mut self, from: usize, to: usize) {
