@@ -3,6 +3,7 @@
 mod space;
 
 use super::cause::{brief, line};
+use super::status::backups_text;
 use super::table::{self, Paint};
 use super::{Format, Selection};
 use crate::api::EtcdBackup;
@@ -14,8 +15,9 @@ use crate::api::status::{
 };
 use crate::cli::backend::evidence::{Doubt, Evidence};
 use crate::cli::backend::{Backend, ClusterEvent, KnownCluster};
-use crate::cli::describe::conditions::{notices_beside_plan, problem, problems_beside_plan, stalled_restore};
-use crate::cli::describe::{age, outage, tasks};
+use crate::cli::describe::conditions::{notices_beside_plan, stalled_restore};
+use crate::cli::describe::tasks::{self, Problem};
+use crate::cli::describe::{age, outage};
 use crate::planner::Timestamp;
 use crate::planner::reason::approval_reason;
 use crate::system::environment::{Environment, SystemEnvironment};
@@ -44,6 +46,10 @@ struct Explanation {
     conditions: Vec<Condition>,
     /// Members that are not healthy, with the reason.
     members: Vec<String>,
+    /// What the user has to do, beside what a blocked plan asks for.
+    tasks: Vec<String>,
+    #[serde(skip)]
+    problems: Vec<Problem>,
     /// Only while the database is full.
     #[serde(skip_serializing_if = "Option::is_none")]
     space: Option<Space>,
@@ -70,6 +76,9 @@ pub(super) async fn run(selection: &Selection, cluster: Option<&str>, output: Fo
     }
     let space = Space::measure(&*backend, &known).await;
     let operator = backend.operator().await;
+    // Like events, they are only a part of the explanation.
+    let backups = backend.backups(&known).await.unwrap_or_default();
+    let problems = tasks::of_status(&known.status, &backups, SystemEnvironment.timestamp());
 
     let explained = Explanation {
         doubt: Evidence::gather(&*backend, &known, &operator).await.doubt(),
@@ -100,8 +109,9 @@ pub(super) async fn run(selection: &Selection, cluster: Option<&str>, output: Fo
             .collect(),
         advice: advice(&*backend, &known, space.as_ref()),
         space,
-        // Like events, they are only a part of the explanation.
-        backups: backend.backups(&known).await.unwrap_or_default(),
+        tasks: tasks::texts(&problems),
+        problems,
+        backups,
         events: recent.into_iter().map(|event| event.line).collect(),
         name: known.name.clone(),
     };
@@ -207,11 +217,10 @@ pub(super) fn qualified(lines: String, doubt: Option<&Doubt>) -> String {
 }
 
 /// The problems that follow the lines of [`next`].
-pub(super) fn problem_lines(status: &EtcdClusterStatus, backups: &[EtcdBackup], output: Format) -> String {
-    let problems = problems_beside_plan(status).map(problem);
-    let problems = problems.chain(tasks::of_backups(backups, SystemEnvironment.timestamp()));
+pub(super) fn problem_lines(status: &EtcdClusterStatus, problems: &[Problem], output: Format) -> String {
     problems
-        .map(|problem| format!("  problem: {}\n", line(&problem, output)))
+        .iter()
+        .map(|problem| format!("  problem: {}\n", line(&problem.text, output)))
         .chain(notices_beside_plan(status).map(|found| format!("  note: {}\n", found.message)))
         .collect()
 }
@@ -294,7 +303,7 @@ fn text(
             brief(why, output)
         );
     }
-    text.push_str(&problem_lines(status, &explained.backups, output));
+    text.push_str(&problem_lines(status, &explained.problems, output));
     for advice in &explained.advice {
         let _ = writeln!(text, "  {advice}");
     }
@@ -320,6 +329,8 @@ fn text(
     if let Some(space) = &explained.space {
         text = text.lines().map(|line| space.update_remedy(line) + "\n").collect();
     }
+
+    text.push_str(&backups_text(&explained.backups, &explained.problems, output, colors));
 
     let events_max = if wide { usize::MAX } else { RECENT_EVENTS_MAX };
     let events = &explained.events[explained.events.len().saturating_sub(events_max)..];

@@ -244,7 +244,8 @@ fn choices(objects: &[EtcdBackup], backups: Vec<String>, total: usize) -> String
         ));
     }
     for policy in objects.iter().filter(|object| object.spec.continuous.is_some()) {
-        let windows = describe::windows::lines(policy, SystemEnvironment.timestamp());
+        let mut windows = Vec::from_iter(describe::windows::problem(policy, SystemEnvironment.timestamp()));
+        windows.extend(describe::windows::lines(policy));
         lines.push(format!("--at WHEN, from {}: {}", policy.name_any(), windows.join("; ")));
     }
 

@@ -11,9 +11,9 @@ use crate::api::status::{ClusterPhase, EtcdClusterStatus, HealthStatus, MemberSt
 use crate::cli::backend::evidence::{Doubt, Evidence};
 use crate::cli::backend::{Backend, Processes};
 use crate::cli::describe::conditions::{effective_quota, problem, problems};
+use crate::cli::describe::tasks::{self, Problem};
 use crate::cli::describe::{self, age, to_the_second, windows};
 use crate::planner::Timestamp;
-use crate::system::environment::timestamp_of;
 use crate::system::environment::{Environment, SystemEnvironment};
 use futures_util::future::join_all;
 use kube::ResourceExt;
@@ -141,9 +141,12 @@ pub async fn run(selection: &Selection, options: &Options, output: Format) -> an
             texts.extend(outputs.iter().map(|cluster| text(cluster, now(), output, colors)));
         }
         if !standalone.is_empty() {
+            let no_status = EtcdClusterStatus::default();
+            let problems = tasks::of_status(&no_status, &standalone, SystemEnvironment.timestamp());
             texts.push(format!(
-                "backups without a cluster here:\n{}",
-                backups_text(&standalone, output, colors)
+                "backups without a cluster here:\n{}{}",
+                backups_text(&standalone, &problems, output, colors),
+                problem_lines(&no_status, &problems, output)
             ));
         }
         texts.join("\n")
@@ -265,16 +268,18 @@ fn text(cluster: &ClusterOutput, now: i64, output: Format, colors: bool) -> Stri
         }
     }
 
-    text.push_str(&backups_text(&cluster.backups, output, colors));
+    let problems = tasks::of_status(status, &cluster.backups, SystemEnvironment.timestamp());
+    text.push_str(&backups_text(&cluster.backups, &problems, output, colors));
     // The next action of a stale status may no longer be what the operator does.
     if cluster.stale.is_none() {
         let lines = next(status, cluster.approve.as_deref(), output);
         text.push_str(&qualified(lines, cluster.doubt.as_ref()));
     }
-    text + &problem_lines(status, &cluster.backups, output)
+    text + &problem_lines(status, &problems, output)
 }
 
-fn backups_text(all: &[EtcdBackup], output: Format, colors: bool) -> String {
+/// The summary of the backups that `status` and `explain` share. It leaves out what `problems` say.
+pub(super) fn backups_text(all: &[EtcdBackup], problems: &[Problem], output: Format, colors: bool) -> String {
     let backups = match output {
         Format::Table => describe::backups::selection(all),
         Format::Wide | Format::Json | Format::Yaml => all.iter().collect(),
@@ -292,13 +297,14 @@ fn backups_text(all: &[EtcdBackup], output: Format, colors: bool) -> String {
         let _ = writeln!(text, "  {}; -o wide lists all", describe::backups::range(all));
     }
     for policy in backups.iter().filter(|policy| policy.spec.continuous.is_some()) {
-        let lines = windows::lines(policy, timestamp_of(SystemTime::now()));
+        let lines = windows::lines(policy);
         let _ = writeln!(text, "  {} (continuous): {}", policy.name_any(), lines.join("\n    "));
     }
     let mut printed = BTreeSet::new();
     for backup in backups.iter().rev() {
         // Backups of a schedule often fail for the same reason.
         if let Some(why) = backup.status.as_ref().and_then(|status| status.message.as_ref())
+            && !tasks::is_listed(problems, why)
             && printed.insert(why)
         {
             let _ = writeln!(text, "  {}: {}", backup.name_any(), line(why, output));

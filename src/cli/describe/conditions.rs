@@ -16,17 +16,25 @@ pub fn problems(status: &EtcdClusterStatus) -> impl Iterator<Item = &Condition> 
     })
 }
 
-/// The problems that the plan does not state as the reason for a wait.
-pub fn problems_beside_plan(status: &EtcdClusterStatus) -> impl Iterator<Item = &Condition> {
+/// Whether the plan states a problem as the reason for a wait.
+fn is_in_plan(status: &EtcdClusterStatus, condition: &Condition) -> bool {
     let plan = status
         .plan
         .as_ref()
         .map(|plan| plan.blocked_by.as_ref().unwrap_or(&plan.next_action));
-    let stall = stalled_restore(status);
-    problems(status).filter(move |condition| {
-        let text = problem(*condition);
-        !plan.is_some_and(|plan| plan.ends_with(&text)) && !stall.is_some_and(|stall| stall.message.contains(&text))
-    })
+    let text = problem(condition);
+    plan.is_some_and(|plan| plan.ends_with(&text))
+        || stalled_restore(status).is_some_and(|stall| stall.message.contains(&text))
+}
+
+/// The problems that the plan states, for a view that does not show the plan.
+pub fn problems_of_plan(status: &EtcdClusterStatus) -> impl Iterator<Item = &Condition> {
+    problems(status).filter(move |condition| is_in_plan(status, condition))
+}
+
+/// The problems that the plan does not state.
+pub fn problems_beside_plan(status: &EtcdClusterStatus) -> impl Iterator<Item = &Condition> {
+    problems(status).filter(move |condition| !is_in_plan(status, condition))
 }
 
 /// The condition `Stalled`, if the operator keeps retrying a recovery or a bootstrap. It takes the place of the plan.

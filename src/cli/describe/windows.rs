@@ -31,21 +31,18 @@ pub fn problem(policy: &EtcdBackup, now: Timestamp) -> Option<String> {
     }
 }
 
-/// Describes the lag, and then the newest windows and gaps in the order of time.
-pub fn lines(policy: &EtcdBackup, now: Timestamp) -> Vec<String> {
+/// Describes the lag, and then the newest windows and gaps in the order of time. It leaves out the [`problem`].
+pub fn lines(policy: &EtcdBackup) -> Vec<String> {
     let archive = policy.archive().cloned().unwrap_or_default();
     let lag = archive.lag_seconds.map(|lag| match lag.unsigned_abs() {
         // `rounded` would only say "less than a minute".
         seconds @ ..60 => format!("{seconds} s"),
         seconds => rounded(Duration::from_secs(seconds)),
     });
-    let mut state: Vec<String> = problem(policy, now).into_iter().collect();
-    state.extend(
-        archive
-            .revision
-            .zip(lag)
-            .map(|(revision, lag)| format!("archived up to revision {revision}, lag {lag}")),
-    );
+    let mut state = vec![match archive.revision.zip(lag) {
+        Some((revision, lag)) => format!("archived up to revision {revision}, lag {lag}"),
+        None => "no revision is known to be archived".to_owned(),
+    }];
     state.extend(
         archive
             .proven_revision

@@ -19,6 +19,7 @@ use crate::cli::backend::{Backend, ClusterEvent, DatabaseSize, KnownCluster};
 use crate::cli::describe;
 use crate::cli::describe::age;
 use crate::cli::describe::conditions::effective_quota;
+use crate::cli::describe::tasks;
 use crate::etcd_client::load::Load;
 use crate::etcd_client::usage::{self, Usage};
 use crate::operator::reconciler::preview::ClusterPlan;
@@ -80,8 +81,8 @@ struct Listed {
     backups: Vec<BackupData>,
     timelines: Vec<TimelineData>,
     verdict: Verdict,
-    /// Problems that its status does not show.
-    others: Vec<String>,
+    /// What the user has to do, beside what a blocked plan asks for.
+    tasks: Vec<String>,
     /// Why the operator does not update the status.
     stale: Option<String>,
 }
@@ -278,10 +279,14 @@ impl Collector {
 
     fn assess(&self, cluster: KnownCluster, backups: &[EtcdBackup], events: Vec<ClusterEvent>) -> Listed {
         let stale = self.backend.why_stale(&cluster);
-        let mut others = Vec::from_iter(self.backend.manifest_error().map(|text| text.replace("\n ", "")));
-        others.extend(crate::cli::describe::tasks::of_backups(backups, now()));
+        let refusal = self.backend.manifest_error().map(|text| text.replace("\n ", ""));
+        let problems = tasks::of_status(&cluster.status, backups, now());
+        let mut tasks = tasks::texts(&problems);
+        tasks.extend(refusal.iter().chain(&stale).cloned());
+        let of_backups = problems.into_iter().filter(|problem| problem.kind().is_none());
+        let others = Vec::from_iter(refusal.into_iter().chain(of_backups.map(|problem| problem.text)));
+
         let timelines = super::timeline::timelines(backups, &self.backend.command("undelete", &cluster), now());
-        others.extend(stale.clone());
         let observed = cluster.observed_at().and_then(parse_rfc3339);
         let verdict = match &stale {
             Some(why) => view::outdated(age(observed.unwrap_or_default()), why),
@@ -293,7 +298,7 @@ impl Collector {
             backups: view::backups(backups, now()),
             timelines,
             verdict,
-            others,
+            tasks,
             stale,
         }
     }
@@ -361,7 +366,7 @@ impl Collector {
                 Some(_) => view::Next::unknown(),
                 None => view::next(status, plan),
             },
-            todo: view::todo(status, self.backend.approval(cluster), &listed.others),
+            todo: view::todo(status, self.backend.approval(cluster), &listed.tasks),
             members: members.collect(),
             sizes: Sizes {
                 samples: known.sizes.samples().to_vec(),

@@ -369,8 +369,8 @@ fn writes_fail(status: &EtcdClusterStatus) -> bool {
     status.phase() == Some(ClusterPhase::QuorumLost) || status.members.iter().any(|member| !member.alarms.is_empty())
 }
 
-/// Lists what the user has to do. `approve` is the command that approves a pending recovery. `others` are problems that
-/// the status does not report, such as a failed backup.
+/// Lists what the user has to do. `approve` is the command that approves a pending recovery. `others` are the tasks
+/// beside the plan.
 pub fn todo(status: &EtcdClusterStatus, approve: Option<String>, others: &[String]) -> Vec<Task> {
     let mut tasks = Vec::new();
     let blocked = status.plan.as_ref().and_then(|plan| plan.blocked_by.as_deref());
@@ -408,9 +408,8 @@ pub fn todo(status: &EtcdClusterStatus, approve: Option<String>, others: &[Strin
         (_, None) => {}
     }
 
-    let problems = crate::cli::describe::tasks::of_status(status).chain(others.iter().cloned());
-    tasks.extend(problems.map(|problem| Task {
-        text: sentence(&problem),
+    tasks.extend(others.iter().map(|task| Task {
+        text: sentence(task),
         command: None,
     }));
     tasks
@@ -523,6 +522,7 @@ pub fn events(events: &[ClusterEvent]) -> Vec<EventData> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::describe::tasks;
 
     fn status(text: &str) -> EtcdClusterStatus {
         serde_yaml::from_str(text).unwrap()
@@ -561,7 +561,8 @@ mod tests {
             ))
         };
         assert_eq!(judge(&with("Overdue"), &[]).level, Level::Warning);
-        assert_eq!(todo(&with("Overdue"), None, &[])[0].text, "Daily is overdue");
+        let tasks = tasks::texts(&tasks::of_status(&with("Overdue"), &[], Timestamp(0)));
+        assert_eq!(todo(&with("Overdue"), None, &tasks)[0].text, "Daily is overdue");
         assert_eq!(judge(&with("NoneVerified"), &[]).level, Level::Healthy);
     }
 

@@ -5,6 +5,7 @@
 use crate::api::etcd_backup::Verify;
 use crate::cli::backend::{Alerting, ClientPort};
 use crate::cli::commands::exposition::Samples;
+use crate::cli::describe::tasks::Problem;
 use crate::etcd_client::{Alarm, HashKv, Listed, Status};
 use std::collections::BTreeMap;
 
@@ -31,15 +32,13 @@ pub(crate) struct Facts {
     /// Whether etcd and the Kubernetes API server share a CA. `None` if one of the CAs is unknown.
     pub shares_kubernetes_ca: Option<bool>,
     pub backups: Backups,
-    /// Recent crashes of members, as the operator reports them.
-    pub crashes: Option<String>,
     /// A difference between the members, as the operator reports it.
     pub difference: Option<String>,
     /// When the operator last verified each member, by name, in seconds since the epoch.
     pub verified: BTreeMap<String, u64>,
     pub alerting: Alerting,
-    /// The problems in the status, in their order.
-    pub problems: Vec<crate::api::status::Condition>,
+    /// What `status` shows as problems and notes, after the problem that the plan states. Empty without an operator.
+    pub problems: Vec<Problem>,
     /// `None` if the users cannot be read.
     pub authentication: Option<crate::planner::credentials::Authentication>,
     /// The error says why they cannot be listed.
@@ -124,15 +123,10 @@ pub(crate) struct Backups {
     /// Whether EtcdBackup objects can be read.
     pub visible: bool,
     pub policies: Vec<Policy>,
-    /// Why the latest state cannot be restored, what an earlier cluster has left in its store, or which store lacks the
-    /// last restore.
-    pub problem: Option<String>,
-    /// The message of the condition `BackupWarning`.
-    pub warning: Option<String>,
     /// The last verified backup and its time.
     pub verified: Option<(String, i64)>,
-    /// Continuous policies: whether the archive is current, and its description.
-    pub archives: Vec<(bool, String)>,
+    /// Describes the archive of each continuous policy.
+    pub archives: Vec<String>,
 }
 
 /// An EtcdBackup with a schedule.

@@ -17,7 +17,8 @@ use crate::cli::backend::{Backend, KnownCluster, MemberConnections, MemberEndpoi
 use crate::cli::commands::Selection;
 use crate::cli::commands::exposition::Samples;
 use crate::cli::commands::status::now;
-use crate::cli::describe::conditions::{notices, problem, problems};
+use crate::cli::describe::conditions::{notices, problems_of_plan};
+use crate::cli::describe::tasks::{self, Problem};
 use crate::cli::describe::windows;
 use crate::etcd_client::range::RangeReader;
 use crate::etcd_client::{Member, ServerError};
@@ -62,7 +63,7 @@ pub(super) async fn gather(selection: &Selection, options: &Options) -> anyhow::
                 let found = unexpired::find(&*backend, &known, &objects, Some(STORE_TIMEOUT)).await;
                 facts.unexpired = Some(found.map_err(crate::cli::describe::error));
             }
-            add_status(&known, &mut facts);
+            add_status(&known, &objects, &mut facts);
             facts.alerting = backend.alerting().await;
             api_server_cas = backend.api_server_cas().to_vec();
             backend.connect(&known).await.inspect_err(|_| print_problems(&facts))?
@@ -97,24 +98,7 @@ pub(super) async fn gather(selection: &Selection, options: &Options) -> anyhow::
 }
 
 /// Adds what the operator reports in the cluster's status.
-fn add_status(known: &KnownCluster, facts: &mut Facts) {
-    let problem = |kind: ConditionType| {
-        known
-            .status
-            .problems()
-            .find(|found| found.kind == kind)
-            .map(|found| found.message.clone())
-    };
-    facts.backups.problem = [
-        ConditionType::BackupReady,
-        ConditionType::BackupsLeft,
-        ConditionType::RestoreRecorded,
-    ]
-    .into_iter()
-    .find_map(problem);
-    facts.backups.warning = problem(ConditionType::BackupWarning);
-
-    facts.crashes = problem(ConditionType::MembersCrashed);
+fn add_status(known: &KnownCluster, backups: &[EtcdBackup], facts: &mut Facts) {
     // The condition is `Unknown` after a failed comparison, which does not show that the data differs.
     let is_different = |found: &&Condition| found.kind == ConditionType::DataVerified && found.is_false();
     facts.difference = known
@@ -127,13 +111,17 @@ fn add_status(known: &KnownCluster, facts: &mut Facts) {
         let at = member.verified_at.as_deref().and_then(parse_rfc3339);
         facts.verified.extend(at.map(|at| (member.name.clone(), at.0 / 1000)));
     }
-    facts.problems = problems(&known.status).chain(notices(&known.status)).cloned().collect();
+
+    let now = timestamp_of(std::time::SystemTime::now());
+    facts.problems.extend(problems_of_plan(&known.status).map(Problem::of));
+    facts.problems.extend(tasks::of_status(&known.status, backups, now));
+    facts.problems.extend(notices(&known.status).map(Problem::of));
 }
 
 /// Without members there is no report, but the status may have the cause.
 fn print_problems(facts: &Facts) {
     for found in &facts.problems {
-        eprintln!("problem: {}", problem(found));
+        eprintln!("problem: {}", found.text);
     }
 }
 
@@ -167,7 +155,6 @@ fn opened_by(spec: &EtcdClusterSpec) -> Option<String> {
 }
 
 /// Summarizes the scheduled policies, the state of the continuous ones, and the most recently verified backup.
-/// `problem` and `warning` come from the cluster's status, so [`add_status`] sets them.
 fn backups(objects: &[EtcdBackup]) -> Backups {
     let now = timestamp_of(std::time::SystemTime::now());
     let policies = objects.iter().filter_map(|object| {
@@ -191,16 +178,11 @@ fn backups(objects: &[EtcdBackup]) -> Backups {
     let archives = objects
         .iter()
         .filter(|object| object.spec.continuous.is_some())
-        .map(|policy| {
-            let description = format!("{}: {}", policy.name_any(), windows::lines(policy, now).join("; "));
-            (windows::problem(policy, now).is_none(), description)
-        });
+        .map(|policy| format!("{}: {}", policy.name_any(), windows::lines(policy).join("; ")));
 
     Backups {
-        warning: None,
         archives: archives.collect(),
         visible: true,
-        problem: None,
         policies: policies.collect(),
         verified: verified.max_by_key(|(_, at)| *at),
     }

@@ -15,6 +15,8 @@ mod tuning;
 
 use super::facts::{AnonymousAccess, Facts, MemberFacts};
 use super::{Finding, Section, Verdict};
+use crate::api::status::ConditionType;
+use crate::cli::describe::tasks::{self, Problem};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
@@ -59,11 +61,19 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
 
     let mut findings = health::problems(facts);
     findings.extend(debug_build::warning(facts));
-    findings.extend(checks.iter().map(|check| check(facts)));
+    findings.extend(checks.iter().map(|check| without_repetition(facts, check(facts))));
     findings.extend(security::empty_start(facts));
     findings.extend(security::unused_credentials(facts));
     findings.extend(security::unexpired_backups(facts));
     findings
+}
+
+/// A check may fail because of a problem that the report starts with. It then refers to that problem.
+fn without_repetition(facts: &Facts, mut finding: Finding) -> Finding {
+    if matches!(finding.verdict, Verdict::Warn | Verdict::Fail) && tasks::is_listed(&facts.problems, &finding.seen) {
+        "see the problems above".clone_into(&mut finding.seen);
+    }
+    finding
 }
 
 fn finding(section: Section, check: &'static str, verdict: Verdict, seen: String, remedy: &str) -> Finding {
@@ -78,6 +88,11 @@ fn finding(section: Section, check: &'static str, verdict: Verdict, seen: String
         },
         verdict,
     }
+}
+
+/// The problem that the operator reports in a condition of this type.
+fn reported(facts: &Facts, kind: ConditionType) -> Option<&Problem> {
+    facts.problems.iter().find(|problem| problem.kind() == Some(kind))
 }
 
 /// A finding without data.

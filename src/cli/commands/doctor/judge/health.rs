@@ -5,9 +5,9 @@
 
 use super::super::facts::{Facts, MemberFacts};
 use super::super::{Finding, Section, Verdict};
-use super::{finding, joined, pass_if, remedy, serves_plain_text, statuses, unseen};
-use crate::api::status::{Condition, ConditionReason, ConditionType};
-use crate::cli::describe::conditions::problem;
+use super::{finding, joined, pass_if, remedy, reported, serves_plain_text, statuses, unseen};
+use crate::api::status::{ConditionReason, ConditionType};
+use crate::cli::describe::tasks::{self, Problem, Source};
 use crate::etcd_client::Alarm;
 use crate::planner::credentials::Authentication;
 use crate::planner::reason::rounded;
@@ -17,39 +17,49 @@ use std::time::Duration;
 const DAY: i64 = 86_400;
 const RETRY: &str = "check the quorum and the credentials, and run doctor again";
 
-/// One finding for each problem in the status, in the order of every other view.
-pub(super) fn problems(facts: &Facts) -> Vec<Finding> {
-    const CHECK: &str = "problem";
-    let of_condition = |condition: &Condition| {
-        let is_serious = matches!(
-            condition.kind(),
-            Some(ConditionType::Available | ConditionType::Stalled)
-        ) || condition.reason == ConditionReason::Expired;
-        let verdict = if is_serious { Verdict::Fail } else { Verdict::Warn };
-        let fix = format!("see the condition {} in docs/conditions.md", condition.kind);
-        finding(Section::Health, CHECK, verdict, problem(condition), &fix)
+const PROBLEM: &str = "problem";
+pub(super) const RECORDER_REMEDY: &str = "see the condition Archiving of the EtcdBackup, and its recorder's log";
+pub(super) const BACKUP_REMEDY: &str = "kubectl quorate status shows the state of each backup";
+
+fn sickness(seen: String) -> Finding {
+    let fix = "repair or replace its disk, its node or its links: see docs/runbooks/slow-disk.md";
+    finding(Section::Health, "no member is sick", Verdict::Warn, seen, fix)
+}
+
+fn of_problem(problem: &Problem) -> Finding {
+    let with = |verdict, fix: &str| finding(Section::Health, PROBLEM, verdict, problem.text.clone(), fix);
+    let condition = match &problem.source {
+        Source::Condition(condition) => condition,
+        Source::Backup => return with(Verdict::Warn, BACKUP_REMEDY),
+        Source::Recorder => return with(Verdict::Warn, RECORDER_REMEDY),
     };
-    // The members themselves say who is sick, also without an operator, and more recently.
-    let reported = facts
-        .problems
-        .iter()
-        .filter(|found| found.kind != ConditionType::MembersWell);
-    let mut findings: Vec<Finding> = reported.map(of_condition).collect();
+    let reference = format!("see the condition {} in docs/conditions.md", condition.kind);
+    match condition.kind() {
+        Some(ConditionType::MembersWell) => sickness(problem.text.clone()),
+        Some(ConditionType::MembersCrashed) => with(
+            Verdict::Warn,
+            "see kubectl logs --previous of the member; after an OOM kill, raise spec.resources",
+        ),
+        Some(ConditionType::Available | ConditionType::Stalled) => with(Verdict::Fail, &reference),
+        _ if condition.reason == ConditionReason::Expired => with(Verdict::Fail, &reference),
+        _ => with(Verdict::Warn, &reference),
+    }
+}
+
+/// One finding for each problem that the operator reports, and then for those that only the members report.
+pub(super) fn problems(facts: &Facts) -> Vec<Finding> {
+    let mut findings: Vec<Finding> = facts.problems.iter().map(of_problem).collect();
     findings.extend(statuses(facts).filter_map(|(member, status)| {
-        let seen = format!("{} is sick: {}", member.name, status.sickness.as_ref()?);
-        let fix = "repair or replace its disk, its node or its links: see docs/runbooks/slow-disk.md";
-        Some(finding(Section::Health, "no member is sick", Verdict::Warn, seen, fix))
+        let (who, why) = (format!("{} is sick", member.name), status.sickness.as_ref()?);
+        (!tasks::is_listed(&facts.problems, &who)).then(|| sickness(format!("{who}: {why}")))
     }));
 
     if let Some(Authentication::Disabled { users: 1.. }) = facts.authentication
-        && !facts
-            .problems
-            .iter()
-            .any(|found| found.kind == ConditionType::AuthenticationEnabled)
+        && reported(facts, ConditionType::AuthenticationEnabled).is_none()
     {
         let seen = "authentication is disabled, so the permissions of etcd's users have no effect".to_owned();
         let fix = remedy(facts, "set spec.auth.enabled to true", "run etcdctl auth enable");
-        findings.push(finding(Section::Health, CHECK, Verdict::Warn, seen, fix));
+        findings.push(finding(Section::Health, PROBLEM, Verdict::Warn, seen, fix));
     }
     findings
 }
@@ -71,19 +81,6 @@ pub(super) fn members(facts: &Facts) -> Finding {
     seen.extend(errors.iter().cloned());
 
     let good = voters >= 3 && voters % 2 == 1 && errors.is_empty();
-    // Recent crashes are only a warning, which must not hide a failure of this check.
-    if let Some(crashes) = facts.crashes.clone()
-        && good
-    {
-        return finding(
-            Section::Health,
-            check,
-            Verdict::Warn,
-            crashes,
-            "see kubectl logs --previous of the member; after an OOM kill, raise spec.resources",
-        );
-    }
-
     let fix = match (voters, errors.is_empty()) {
         (_, false) => {
             "restart or replace the member: kubectl quorate explain shows what the operator does; without the \
@@ -280,16 +277,12 @@ fn same_hashes(facts: &Facts) -> Finding {
 pub(super) fn certificates(facts: &Facts) -> Finding {
     let check = "certificates are good for 30 days or more";
     // A problem that the operator reports comes first, because the operator also checks CAs and client certificates.
-    if let Some(found) = facts
-        .problems
-        .iter()
-        .find(|found| found.kind == ConditionType::CertificatesValid)
-    {
+    if let Some(found) = reported(facts, ConditionType::CertificatesValid) {
         return finding(
             Section::Health,
             check,
             Verdict::Fail,
-            problem(found),
+            found.text.clone(),
             "see docs/runbooks/certificates.md",
         );
     }

@@ -5,9 +5,14 @@
 
 use super::super::facts::{AnonymousAccess, Facts, Managed, Policy, Stored};
 use super::super::{Finding, Section, Verdict};
-use super::{NO_FLAGS, finding, joined, pass_if, plain, published_flags, remedy, serves_plain_text, tuning, unseen};
+use super::health::{BACKUP_REMEDY, RECORDER_REMEDY};
+use super::{
+    NO_FLAGS, finding, joined, pass_if, plain, published_flags, remedy, reported, serves_plain_text, tuning, unseen,
+};
 use crate::api::etcd_backup::Verify;
+use crate::api::status::ConditionType;
 use crate::cli::backend::{Alerting, ClientPort};
+use crate::cli::describe::tasks::Source;
 use std::collections::BTreeSet;
 
 pub(super) fn client_tls(facts: &Facts) -> Finding {
@@ -263,33 +268,31 @@ pub(super) fn backups(facts: &Facts) -> Finding {
     let active = active.max_by_key(|policy| policy.verify == Verify::Restore);
     let (verdict, seen) = last_verified_backup(facts, active);
 
-    if let Some((_, problem)) = facts.backups.archives.iter().find(|(is_current, _)| !is_current) {
-        let fix = "see the condition Archiving of the EtcdBackup, and its recorder's log";
-        return finding(section, check, Verdict::Fail, problem.clone(), fix);
+    let mut problems = facts.problems.iter();
+    if let Some(problem) = problems.find(|problem| matches!(problem.source, Source::Recorder)) {
+        return finding(section, check, Verdict::Fail, problem.text.clone(), RECORDER_REMEDY);
     }
-    let seen = facts.backups.archives.iter().fold(seen, |seen, (_, archive)| {
-        format!("{seen}; continuous backup {archive}")
-    });
+    let archives = facts.backups.archives.iter();
+    let seen = archives.fold(seen, |seen, archive| format!("{seen}; continuous backup {archive}"));
 
     // A recent backup is not enough if the operator reports, for example, that the latest state cannot be restored.
-    if let Some(problem) = &facts.backups.problem {
-        return finding(
-            section,
-            check,
-            Verdict::Fail,
-            problem.clone(),
-            "kubectl quorate status shows the state of each backup",
-        );
+    let kinds = [
+        ConditionType::BackupReady,
+        ConditionType::BackupsLeft,
+        ConditionType::RestoreRecorded,
+    ];
+    if let Some(problem) = kinds.into_iter().find_map(|kind| reported(facts, kind)) {
+        return finding(section, check, Verdict::Fail, problem.text.clone(), BACKUP_REMEDY);
     }
 
-    if let Some(warning) = &facts.backups.warning {
+    if reported(facts, ConditionType::BackupWarning).is_some() {
         let verdict = if verdict == Verdict::Pass {
             Verdict::Warn
         } else {
             verdict
         };
         let fix = "`quorate backups LOCATION` lists what a store holds";
-        return finding(section, check, verdict, format!("{seen}; {warning}"), fix);
+        return finding(section, check, verdict, format!("{seen}; see the problems above"), fix);
     }
     if verdict == Verdict::Pass && active.is_some_and(|policy| policy.verify != Verify::Restore) {
         let seen = format!("{seen}; backups are read back and hashed, but not restored");

@@ -7,6 +7,7 @@ use crate::api::etcd_backup::Verify;
 use crate::cli::backend::{Alerting, ClientPort};
 use crate::cli::commands::doctor::facts::Policy;
 use crate::cli::commands::exposition::Samples;
+use crate::cli::describe::tasks::{Problem, Source};
 use crate::etcd_client::{Alarm, HashKv, Listed, Status};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -169,12 +170,9 @@ fn healthy() -> Facts {
         problems: Vec::new(),
         authentication: None,
         shares_kubernetes_ca: Some(false),
-        crashes: None,
         load: Some(Default::default()),
         backups: Backups {
-            warning: None,
             archives: Vec::new(),
-            problem: None,
             visible: true,
             policies: vec![Policy {
                 name: "daily".to_owned(),
@@ -215,6 +213,33 @@ fn sick_member_is_named_without_an_operator() {
         seen,
         [format!("{} is sick: it hears none of its peers", facts.members[1].name)]
     );
+}
+
+#[test]
+fn what_the_operator_and_a_member_report_is_shown_once() {
+    let mut facts = healthy();
+    let status = facts.members[1].status.as_mut().unwrap();
+    status.sickness = Some("its syncs take 300 ms".to_owned());
+    status.space.refused = vec!["/registry/events/".into()];
+    let prefix = "/registry/events/";
+    let refusal = crate::planner::space::Remedy::Refusal { prefix }.to_string();
+    for (kind, message) in [
+        ("MembersWell", "m2 is sick: its syncs take 200 ms"),
+        ("StorageReady", refusal.as_str()),
+    ] {
+        facts.problems.push(Problem::of(&crate::api::status::Condition {
+            kind: kind.into(),
+            message: message.into(),
+            ..Default::default()
+        }));
+    }
+
+    let found = not_passed(&facts);
+    for text in ["m2 is sick", prefix] {
+        let with_text = found.iter().filter(|finding| finding.seen.contains(text));
+        assert_eq!(with_text.count(), 1, "{found:#?}");
+    }
+    assert!(found.iter().any(|finding| finding.verdict == Verdict::Fail));
 }
 
 #[test]
@@ -551,8 +576,17 @@ const FAULTS: &[Fault] = &[
     ),
     (
         "a recorder that has stopped",
-        |f| f.backups.archives.push((false, "log: no report".to_owned())),
-        &[("backups", Verdict::Fail, "Archiving")],
+        |f| {
+            f.problems.push(Problem {
+                text: "log: no report".to_owned(),
+                source: Source::Recorder,
+                is_task: true,
+            });
+        },
+        &[
+            ("problem", Verdict::Warn, "Archiving"),
+            ("backups", Verdict::Fail, "Archiving"),
+        ],
     ),
     (
         "backups that are only hashed",
