@@ -10,16 +10,13 @@ use crate::api::EtcdBackup;
 use crate::api::events::EventReason;
 use crate::api::schedule::parse_rfc3339;
 use crate::api::status::ConditionType;
-use crate::api::status::{
-    Activity, ClusterPhase, Condition, EtcdClusterStatus, MigrationStatus, PlanStatus, RecoveryStatus,
-};
+use crate::api::status::{Activity, Condition, EtcdClusterStatus, MigrationStatus, PlanStatus, RecoveryStatus};
 use crate::cli::backend::evidence::{Doubt, Evidence};
 use crate::cli::backend::{Backend, ClusterEvent, KnownCluster};
-use crate::cli::describe::conditions::{notices_beside_plan, stalled_restore};
+use crate::cli::describe::conditions::{Approval, notices_beside_plan, pending_approval, stalled_restore};
 use crate::cli::describe::tasks::{self, Problem};
 use crate::cli::describe::{age, outage};
 use crate::planner::Timestamp;
-use crate::planner::reason::approval_reason;
 use crate::system::environment::{Environment, SystemEnvironment};
 use serde::Serialize;
 use space::Space;
@@ -166,26 +163,8 @@ pub(super) fn next(status: &EtcdClusterStatus, approve: Option<&str>, output: Fo
         return format!("  stalled: {}\n{}", stall.message, plan.collect::<String>());
     }
 
-    // Approving is often not the right choice for a new cluster, so the others come first.
-    if let (Some(recovery), Some(approve), None) = (&status.recovery, approve, &status.cluster_id)
-        && let Some(Activity::Blocked(message)) = status.plan.as_ref().map(|plan| plan.activity())
-        && status.members.is_empty()
-    {
-        return format!(
-            "  bootstrap.restore needs approval, because {}\n  plan: {}\n  may lose: {}\n  to approve: {approve}\n",
-            approval_reason(message),
-            recovery.action(),
-            recovery.loss_bound
-        );
-    }
-
     if let Some(recovery) = &status.recovery {
-        let mut text = recovery_lines(
-            recovery,
-            approve,
-            status.phase() == Some(ClusterPhase::QuorumLost),
-            output,
-        );
+        let mut text = recovery_lines(recovery, pending_approval(status).zip(approve), output);
         // Once the recovery is in progress, its current step is shown too, because that step may be failing.
         if let Some(plan) = status.plan.as_ref()
             && recovery.acting
@@ -225,19 +204,24 @@ pub(super) fn problem_lines(status: &EtcdClusterStatus, problems: &[Problem], ou
         .collect()
 }
 
-fn recovery_lines(recovery: &RecoveryStatus, approve: Option<&str>, is_lost: bool, output: Format) -> String {
+/// `approval` is the one that the plan waits for, with the command that gives it.
+fn recovery_lines(recovery: &RecoveryStatus, approval: Option<(Approval<'_>, &str)>, output: Format) -> String {
     let plan = match output {
         Format::Wide => recovery.plan.as_str(),
         // The members' messages have the evidence.
         Format::Table | Format::Json | Format::Yaml => recovery.action(),
     };
     let loss = &recovery.loss_bound;
-    let approve = if recovery.acting { None } else { approve };
-    match approve {
-        Some(approve) if !is_lost => {
+    match approval {
+        // Approving is often not the right choice for a new cluster, so the other choices come first.
+        Some((Approval::Bootstrap { reason }, approve)) => format!(
+            "  bootstrap.restore needs approval, because {reason}\n  plan: {plan}\n  may lose: {loss}\n  \
+             to approve: {approve}\n"
+        ),
+        Some((Approval::Rollback, approve)) => {
             format!("  an in-place restore is requested: {plan}\n  loses: {loss}\n  to approve: {approve}\n")
         }
-        Some(approve) => format!(
+        Some((Approval::QuorumLoss, approve)) => format!(
             "  quorum is lost, so writes fail until the missing members are back. If they are lost permanently:\n  \
              recovery: {plan}\n  may lose: {loss}\n  to approve: {approve}\n"
         ),

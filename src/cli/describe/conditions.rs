@@ -3,6 +3,7 @@
 use crate::api::EtcdCluster;
 use crate::api::quantity::Quantity;
 use crate::api::status::{ClusterPhase, Condition, ConditionReason, ConditionType, EtcdClusterStatus};
+use crate::planner::reason::{Occasion, approval_reason};
 pub use crate::planner::status::problem::describe as problem;
 
 /// The problems in their order. Of several conditions with one message, only the first is returned.
@@ -46,6 +47,34 @@ pub fn stalled_restore(status: &EtcdClusterStatus) -> Option<&Condition> {
     // The condition also reports an edit that has failed, whatever the operator does meanwhile.
     let of_edits = [ConditionReason::SpecRefused, ConditionReason::UpdateFailed];
     stalled.filter(|found| is_restoring && is_retrying && of_edits.iter().all(|reason| found.reason != *reason))
+}
+
+/// Why a plan to restore data waits for an approval.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Approval<'a> {
+    QuorumLoss,
+    /// The user has requested an in-place restore.
+    Rollback,
+    /// A new cluster is to get its first data.
+    Bootstrap {
+        reason: &'a str,
+    },
+}
+
+/// `None` unless a plan waits for an approval.
+pub fn pending_approval(status: &EtcdClusterStatus) -> Option<Approval<'_>> {
+    status.recovery.as_ref().filter(|recovery| !recovery.acting)?;
+    let message = status.plan.as_ref().and_then(|plan| plan.blocked_by.as_deref());
+    let message = message.unwrap_or_default();
+    let is = |occasion: Occasion| message.starts_with(&occasion.to_string());
+    Some(if is(Occasion::Bootstrap) {
+        let reason = approval_reason(message);
+        Approval::Bootstrap { reason }
+    } else if is(Occasion::QuorumLoss) || status.phase() == Some(ClusterPhase::QuorumLost) {
+        Approval::QuorumLoss
+    } else {
+        Approval::Rollback
+    })
 }
 
 /// What may be no problem: a change that will become one for clients, an edit that is not in effect, and certificates
@@ -122,6 +151,33 @@ mod tests {
             stalled_restore(&serde_json::from_value(status).unwrap()).is_some()
         };
         assert!(is_stalled("ProgressDeadlineExceeded") && !is_stalled("UpdateFailed"));
+    }
+
+    #[test]
+    fn approval_has_the_occasion_that_the_planner_gave() {
+        let reason = "of the other site";
+        for (occasion, expected) in [
+            (Occasion::Bootstrap, Approval::Bootstrap { reason }),
+            (Occasion::QuorumLoss, Approval::QuorumLoss),
+            (Occasion::Rollback, Approval::Rollback),
+        ] {
+            let blocked = crate::planner::Reason::RecoveryRequired {
+                hash: "h".into(),
+                plan: "p".into(),
+                loss_bound: String::new(),
+                approval_reason: reason.into(),
+                occasion,
+                backup: None,
+            };
+            // This phase does not show the occasion.
+            let status = json!({
+                "phase": "Refused",
+                "recovery": {"hash": "h", "plan": "p", "lossBound": ""},
+                "plan": {"nextAction": "nothing", "blockedBy": blocked.to_string()},
+            });
+            let status = serde_json::from_value(status).unwrap();
+            assert_eq!(pending_approval(&status), Some(expected));
+        }
     }
 
     #[test]

@@ -8,7 +8,7 @@ use crate::api::schedule::{Schedule, parse_rfc3339};
 use crate::api::status::ConditionType;
 use crate::api::status::{Activity, ClusterPhase, ConditionReason, EtcdClusterStatus, MemberRole, MemberStatus};
 use crate::cli::backend::ClusterEvent;
-use crate::cli::describe::conditions::{problem, problems, stalled_restore};
+use crate::cli::describe::conditions::{Approval, pending_approval, problem, problems, stalled_restore};
 use crate::etcd_client::usage::Usage;
 use crate::operator::reconciler::preview::{ClusterPlan, Ending};
 use crate::planner::Timestamp;
@@ -375,14 +375,16 @@ pub fn todo(status: &EtcdClusterStatus, approve: Option<String>, others: &[Strin
     let mut tasks = Vec::new();
     let blocked = status.plan.as_ref().and_then(|plan| plan.blocked_by.as_deref());
     let blocked = blocked.or(stalled_restore(status).map(|stall| stall.message.as_str()));
-    match (&status.recovery, blocked) {
-        // The recovery has not started, and waits for approval. Unless the quorum is lost, it is a requested restore.
-        (Some(recovery), Some(_)) if !recovery.acting => {
-            let first = match status.phase() {
-                Some(ClusterPhase::QuorumLost) => {
-                    "Bring the missing members back. If that is impossible, approve the recovery"
+    match (status.recovery.as_ref().zip(pending_approval(status)), blocked) {
+        (Some((recovery, approval)), Some(_)) => {
+            let first = match approval {
+                Approval::QuorumLoss => {
+                    "Bring the missing members back. If that is impossible, approve the recovery".to_owned()
                 }
-                _ => "Approve or withdraw the restore",
+                Approval::Rollback => "Approve or withdraw the restore".to_owned(),
+                Approval::Bootstrap { reason } => {
+                    format!("bootstrap.restore needs approval, because {reason}. Its plan")
+                }
             };
             // The members' messages already have the evidence.
             let plan = recovery.plan.split("; evidence: ").next().unwrap_or_default();
