@@ -98,7 +98,9 @@ pub trait Backend: Send + Sync {
     /// Who can connect to the members' client port.
     async fn client_port(&self, cluster: &KnownCluster) -> ClientPort;
     /// The kept credentials beside the cluster that no cluster uses.
-    async fn unused_credentials(&self, cluster: &KnownCluster) -> anyhow::Result<Option<UnusedCredentials>>;
+    async fn unused_credentials(&self, cluster: &KnownCluster) -> anyhow::Result<Option<Leftovers>>;
+    /// The volumes of earlier clusters with its name, once the cluster has data of its own.
+    async fn unused_volumes(&self, cluster: &KnownCluster) -> anyhow::Result<Option<Leftovers>>;
     /// Adds the objects, records and logs of the clusters and of their operator.
     async fn add_to_report(&self, archive: &mut report::Archive, clusters: &[KnownCluster]) -> anyhow::Result<()>;
 
@@ -322,16 +324,16 @@ pub enum Alerting {
     Unknown,
 }
 
-/// Copies of the credentials of deleted clusters.
+/// Volumes or copies of credentials that deleted clusters have left.
 #[derive(Debug, Clone)]
-pub struct UnusedCredentials {
+pub struct Leftovers {
     pub names: Vec<String>,
     /// It deletes exactly these.
     pub command: String,
 }
 
-impl UnusedCredentials {
-    fn new(names: Vec<String>, command: String) -> Option<UnusedCredentials> {
-        (!names.is_empty()).then_some(UnusedCredentials { names, command })
+impl Leftovers {
+    fn new(names: Vec<String>, command: String) -> Option<Leftovers> {
+        (!names.is_empty()).then_some(Leftovers { names, command })
     }
 }

@@ -11,6 +11,7 @@ mod plan;
 mod reader;
 mod report;
 mod secrets;
+mod volumes;
 
 pub use forward::Forward;
 
@@ -305,11 +306,18 @@ impl Backend for Kubernetes {
             .unwrap_or_else(|error| ClientPort::Unseen(describe::error(error)))
     }
 
-    async fn unused_credentials(&self, cluster: &KnownCluster) -> anyhow::Result<Option<super::UnusedCredentials>> {
+    async fn unused_credentials(&self, cluster: &KnownCluster) -> anyhow::Result<Option<super::Leftovers>> {
         let namespace = self.namespace(cluster);
         let names = secrets::unused_copies(&self.client, namespace).await?;
         let command = format!("kubectl -n {namespace} delete secret {}", names.join(" "));
-        Ok(super::UnusedCredentials::new(names, command))
+        Ok(super::Leftovers::new(names, command))
+    }
+
+    async fn unused_volumes(&self, cluster: &KnownCluster) -> anyhow::Result<Option<super::Leftovers>> {
+        let namespace = self.namespace(cluster);
+        let names = volumes::unused(&self.client, namespace, cluster).await?;
+        let command = format!("kubectl -n {namespace} delete pvc {}", names.join(" "));
+        Ok(super::Leftovers::new(names, command))
     }
 
     async fn add_to_report(&self, archive: &mut Archive, clusters: &[KnownCluster]) -> anyhow::Result<()> {

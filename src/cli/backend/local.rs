@@ -3,7 +3,7 @@
 mod events;
 mod report;
 
-use super::UnusedCredentials;
+use super::Leftovers;
 use super::report::Archive;
 use super::{
     Alerting, Backend, BackupPlan, ClientPort, ClusterEvent, Creation, HistoryStore, KnownCluster, ManifestPlan,
@@ -213,13 +213,18 @@ impl Backend for Local {
         ClientPort::Loopback
     }
 
-    async fn unused_credentials(&self, _: &KnownCluster) -> anyhow::Result<Option<UnusedCredentials>> {
+    async fn unused_credentials(&self, _: &KnownCluster) -> anyhow::Result<Option<Leftovers>> {
         let names: Vec<String> = kept::unused(&self.directory)?
             .iter()
             .map(|path| path.display().to_string())
             .collect();
         let quoted: Vec<String> = names.iter().map(|name| quoted(name)).collect();
-        Ok(UnusedCredentials::new(names, format!("rm {}", quoted.join(" "))))
+        Ok(Leftovers::new(names, format!("rm {}", quoted.join(" "))))
+    }
+
+    /// A local cluster resumes from the directory that an earlier one has left.
+    async fn unused_volumes(&self, _: &KnownCluster) -> anyhow::Result<Option<Leftovers>> {
+        Ok(None)
     }
 
     async fn add_to_report(&self, archive: &mut Archive, clusters: &[KnownCluster]) -> anyhow::Result<()> {

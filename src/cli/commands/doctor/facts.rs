@@ -3,7 +3,7 @@
 //! Invariant: missing data is `None`, `Unknown` or an error text, never a default value.
 
 use crate::api::etcd_backup::Verify;
-use crate::cli::backend::{Alerting, ClientPort};
+use crate::cli::backend::{Alerting, ClientPort, Leftovers};
 use crate::cli::commands::exposition::Samples;
 use crate::cli::describe::tasks::Problem;
 use crate::etcd_client::{Alarm, HashKv, Listed, Status};
@@ -41,8 +41,9 @@ pub(crate) struct Facts {
     pub problems: Vec<Problem>,
     /// `None` if the users cannot be read.
     pub authentication: Option<crate::planner::credentials::Authentication>,
-    /// The error says why they cannot be listed.
-    pub unused_credentials: Option<Result<crate::cli::backend::UnusedCredentials, String>>,
+    /// The error says why they cannot be listed, as for the volumes.
+    pub unused_credentials: Option<Result<Leftovers, String>>,
+    pub unused_volumes: Option<Result<Leftovers, String>>,
     /// `None` if the cluster cannot have such backups. The error says why a store cannot be read.
     pub unexpired: Option<Result<Vec<super::unexpired::Unexpired>, String>>,
     /// The recent load; `None` if the members do not report it.

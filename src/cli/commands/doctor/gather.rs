@@ -57,6 +57,8 @@ pub(super) async fn gather(selection: &Selection, options: &Options) -> anyhow::
             }
             let unused = backend.unused_credentials(&known).await;
             facts.unused_credentials = unused.map_err(|error| error.to_string()).transpose();
+            let unused = backend.unused_volumes(&known).await;
+            facts.unused_volumes = unused.map_err(crate::cli::describe::error).transpose();
             let objects = backend.backups(&known).await?;
             facts.backups = backups(&objects);
             if unexpired::may_exist(&known, &objects) {

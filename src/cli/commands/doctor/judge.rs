@@ -64,6 +64,7 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
     findings.extend(checks.iter().map(|check| without_repetition(facts, check(facts))));
     findings.extend(security::empty_start(facts));
     findings.extend(security::unused_credentials(facts));
+    findings.extend(security::unused_volumes(facts));
     findings.extend(security::unexpired_backups(facts));
     findings
 }

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::api::etcd_backup::Verify;
 use crate::api::status::ConditionType;
-use crate::cli::backend::{Alerting, ClientPort};
+use crate::cli::backend::{Alerting, ClientPort, Leftovers};
 use crate::cli::describe::tasks::Source;
 use std::collections::BTreeSet;
 
@@ -373,22 +373,37 @@ pub(super) fn empty_start(facts: &Facts) -> Option<Finding> {
 /// Warns of CA keys and passwords that deleted clusters have left.
 pub(super) fn unused_credentials(facts: &Facts) -> Option<Finding> {
     let check = "no credentials of deleted clusters are left";
-    let (verdict, seen, remedy) = match facts.unused_credentials.as_ref()? {
-        Ok(unused) => (
-            Verdict::Warn,
-            format!("no cluster uses {}", unused.names.join(", ")),
-            format!(
-                "unless that data is to be restored for the same clients, run: {}",
-                unused.command
-            ),
+    let unless = "that data is to be restored for the same clients";
+    Some(leftovers(check, facts.unused_credentials.as_ref()?, unless, "Secrets"))
+}
+
+/// Warns of volumes that deleted clusters have left.
+pub(super) fn unused_volumes(facts: &Facts) -> Option<Finding> {
+    let check = "no volumes of deleted clusters are left";
+    let unless = "you need their data, which may have writes that this cluster lacks";
+    Some(leftovers(
+        check,
+        facts.unused_volumes.as_ref()?,
+        unless,
+        "PersistentVolumeClaims",
+    ))
+}
+
+/// `unless` is the reason to keep them, and `kind` is their kind in Kubernetes.
+fn leftovers(check: &'static str, found: &Result<Leftovers, String>, unless: &str, kind: &str) -> Finding {
+    match found {
+        Ok(unused) => {
+            let seen = format!("no cluster uses {}", unused.names.join(", "));
+            let fix = format!("unless {unless}, run: {}", unused.command);
+            finding(Section::Security, check, Verdict::Warn, seen, &fix)
+        }
+        Err(why) => unseen(
+            Section::Security,
+            check,
+            why,
+            &format!("run this as a user who may list {kind}"),
         ),
-        Err(why) => (
-            Verdict::Unseen,
-            why.clone(),
-            "run this as a user who may list Secrets".to_owned(),
-        ),
-    };
-    Some(finding(Section::Security, check, verdict, seen, &remedy))
+    }
 }
 
 /// Judges the age of the last verified backup. `active` is a policy that runs and verifies its backups.

@@ -155,6 +155,7 @@ fn healthy() -> Facts {
     };
     Facts {
         unused_credentials: None,
+        unused_volumes: None,
         unexpired: None,
         difference: None,
         verified: Default::default(),
@@ -610,6 +611,16 @@ const FAULTS: &[Fault] = &[
         "keepLast ends before maxAge",
         |f| f.backups.policies[0].short_retention = Some("retention keeps at most 7 backups".to_owned()),
         &[("maxAge", Verdict::Warn, "keepLast")],
+    ),
+    (
+        "a volume of a deleted cluster",
+        |f| {
+            f.unused_volumes = Some(Ok(crate::cli::backend::Leftovers {
+                names: vec!["db-old".to_owned()],
+                command: "delete db-old".to_owned(),
+            }));
+        },
+        &[("no volumes", Verdict::Warn, "delete db-old")],
     ),
     (
         "no alerts",
