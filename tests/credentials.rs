@@ -1,8 +1,10 @@
 //! Rotation and revocation of credentials, as the clients of a local cluster see them.
 
 use etcd_client::{Client, WatchOptions};
+use quorate::certificates::{CertificateAuthority, Policy, Usage};
 use quorate::etcd_client::login::{Login, Password};
 use quorate::etcd_client::{Access, Connections};
+use serde_json::json;
 use std::collections::BTreeMap;
 use test_support::{ApiServer, eventually, tool, wait_for};
 
@@ -321,6 +323,55 @@ async fn required_password_ends_the_earlier_certificate() {
     let current = cluster.secret("app");
     assert_eq!(current["password"], leaked["password"]);
     eventually("a login", async || write(&current, &current, Some(&current)).await).await;
+}
+
+#[test]
+fn plan_shows_the_move_of_a_secret() {
+    let mut cluster = LocalCluster::new();
+    cluster.start(&format!("replicas: 1, {CLIENTS}"));
+    cluster.kill_operator();
+    let moved = CLIENTS.replace("name: app,", "name: app, secret: {name: moved},");
+    cluster.apply(&format!("replicas: 1, {moved}"));
+
+    let manifest = cluster.manifest_path();
+    let (_, plan) = cluster.quorate(&["plan", "-f", manifest.to_str().unwrap(), "--dir"]);
+    assert!(plan.contains("moves from app to moved, with its password"), "{plan}");
+}
+
+#[test]
+fn cluster_does_not_start_while_clients_could_pose_as_members() {
+    let mut cluster = LocalCluster::new();
+    let (now, policy) = (std::time::SystemTime::now(), Policy::default());
+    let ca = CertificateAuthority::create("company", &policy, now).unwrap();
+    let hosts = ["127.0.0.1", "localhost"].map(str::to_owned);
+    for (name, usage) in [
+        ("server", Usage::Member),
+        ("peer", Usage::Member),
+        ("root", Usage::Client),
+    ] {
+        let identity = ca.issue(name, &hosts, usage, &policy, now).unwrap();
+        let secret = cluster.directory.path().join(name);
+        std::fs::create_dir(&secret).unwrap();
+        for (file, text) in [
+            ("ca.crt", ca.bundle()),
+            ("tls.crt", identity.certificate),
+            ("tls.key", identity.key),
+        ] {
+            std::fs::write(secret.join(file), text).unwrap();
+        }
+    }
+
+    let [server, root, peer] =
+        ["server", "root", "peer"].map(|name| json!({"name": cluster.directory.path().join(name)}));
+    let tls = json!({"client": {"secretRef": server, "clientSecretRef": root}, "peer": {"secretRef": peer}});
+    let spec = format!("replicas: 1, auth: {{enabled: true}}, tls: {tls}");
+    cluster.apply(&spec);
+    cluster.start_operator();
+    cluster.wait_for_output("explain", "blocked: the peer port accepts client certificates");
+    assert_eq!(cluster.member_names(), [""; 0]);
+
+    cluster.apply(&format!("{spec}, extraArgs: {{peer-cert-allowed-cn: peer}}"));
+    cluster.wait_for_log("the cluster is ready");
 }
 
 /// Tries a replaced password of root, and that of a removed client, on each member from its first moment on.
