@@ -97,13 +97,15 @@ fn process_start(member: &Member) -> Option<Option<Timestamp>> {
 fn hold(view: &ClusterView<'_>, journal: &Journal, open: &OpenConnections) -> Option<&'static str> {
     let window = view.spec.update.window.as_ref();
     let is_closed = window.is_some_and(|window| !window.is_open(open.first_withdrawal, view.now));
+    // A removed client would keep reading until the window, which may be weeks away.
+    let awaits_window = is_closed && !open.has_started && !open.has_removal;
     if view.spec.has_external_members(journal) {
         Some("the operator must run all members first")
     } else if !view.spec.update.rolling {
         Some("delete their pods one at a time")
     } else if !open.has_removal && view.voters().count() == 1 {
         Some("a single member is not restarted for a password, so run kubectl quorate restart")
-    } else if is_closed && !open.has_started {
+    } else if awaits_window {
         Some("that waits for the maintenance window, unless you run kubectl quorate restart")
     } else {
         None
