@@ -188,3 +188,24 @@ fn member_that_is_cut_off_keeps_the_last_evidence_of_its_peers() {
         (Some(Sickness::CutOff), &[7, 9].into())
     );
 }
+
+#[test]
+fn nobody_sends_clients_away_after_a_partition_of_all() {
+    let (mut world, ..) = cluster(|_| {});
+    for id in world.ids() {
+        world.feed(id, Input::Clients(vec![7]));
+    }
+    world.ticks(25);
+    world.cut.extend(world.ids());
+    world.ticks(100);
+    for id in world.ids() {
+        assert_eq!(sickness(&mut world, id), Some(Sickness::CutOff));
+    }
+
+    world.cut.clear();
+    world.ticks(30);
+    for id in world.ids() {
+        let condition = world.node(id).replica.condition();
+        assert_eq!((condition.sickness, condition.clients_elsewhere.len()), (None, 0));
+    }
+}

@@ -143,6 +143,7 @@ impl Health {
         self.peers.retain(|peer, _| node.progress().any(|(id, _)| id == *peer));
         self.row = self.figures.row(node.leader());
         self.row.is_unfit = is_unfit || self.is_leaving;
+        self.row.is_sick = self.condition.sickness.is_some();
         for (id, peer) in &mut self.peers {
             let link = peer.link(node.id(), node.id() < *id, self.config.report_period, now);
             self.row.links.extend(link.map(|link| (*id, link)));
@@ -161,13 +162,15 @@ impl Health {
         };
         let diagnosis = table.diagnose(node.leader());
 
-        // A sickness needs a second period, and outlasts a fault that comes and goes every few seconds.
+        // A sickness needs a second period, and outlasts a fault that comes and goes every few seconds. A fault of most
+        // members ends at once, because each would send its clients to the others.
         match diagnosis.sick.get(&node.id()) {
             Some(sickness) if self.doubt > 0 => {
                 (self.condition.sickness, self.doubt) = (Some(*sickness), 2 * CONFIRMATIONS)
             }
             Some(_) => self.doubt = 1,
-            None => self.doubt = self.doubt.saturating_sub(1),
+            None if table.is_well_without(node.id()) => self.doubt = self.doubt.saturating_sub(1),
+            None => self.doubt = 0,
         }
         self.condition.sickness.take_if(|_| self.doubt == 0);
         let far = (CONFIRMATIONS * period).as_micros() as u64;

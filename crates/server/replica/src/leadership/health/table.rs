@@ -38,6 +38,9 @@ pub(super) struct Row {
     /// It has an alarm, or is about to stop or to be removed.
     #[prost(bool, tag = "7")]
     pub is_unfit: bool,
+    /// It takes itself for sick, which outlasts the figures that have shown it.
+    #[prost(bool, tag = "8")]
+    pub is_sick: bool,
 }
 
 /// The path that entries take between two members.
@@ -161,10 +164,8 @@ impl Table<'_> {
 
         // A link without figures counts for the leader, and against the candidate. A member that pauses is slow for every
         // leader, although the round trips that it measures itself do not show that.
-        let is_out_of_reach = |id: &u64| {
-            let link = self.link(leader, *id).filter(|link| link.is_bad(self.period));
-            link.is_some_and(|link| self.stands_out(leader, link)) && !matches!(sick.get(id), Some(Sickness::Pauses(_)))
-        };
+        let is_out_of_reach =
+            |id: &u64| self.sick_link(leader, *id).is_some() && !matches!(sick.get(id), Some(Sickness::Pauses(_)));
         let leader_links = self.others(leader).filter(|id| !is_out_of_reach(id)).count();
         let advantage = |best: u64| {
             let (links, gain_min) = (self.good_links(best), self.period / PERIOD_PER_GAIN);
@@ -178,6 +179,12 @@ impl Table<'_> {
         };
         let better_leader = best.and_then(|best| Some((best, advantage(best)?)));
         Diagnosis { sick, better_leader }
+    }
+
+    /// Whether the others that take themselves for well are a majority.
+    pub fn is_well_without(&self, id: u64) -> bool {
+        let is_well = |other: &u64| self.rows.get(other).is_some_and(|row| !row.is_sick);
+        self.others(id).filter(is_well).count() >= self.quorum()
     }
 
     fn sickness(&self, id: u64) -> Option<Sickness> {
@@ -212,9 +219,8 @@ impl Table<'_> {
             bad.sort_by_key(|link| (link.is_lost, link.longest));
             (lacks_quorum && self.others(id).any(works_without)).then(|| describe(bad[0]))
         } else if row.leader != raft::NONE {
-            let link = self.link(id, row.leader).filter(|link| link.is_bad(self.period));
-            link.filter(|link| self.stands_out(row.leader, *link) && works_without(row.leader))
-                .map(describe)
+            let link = self.sick_link(row.leader, id);
+            link.filter(|_| works_without(row.leader)).map(describe)
         } else {
             let mut leaders = self.others(id).filter_map(|other| Some(self.rows.get(&other)?.leader));
             let is_lost = |other| row.links.get(&other).is_some_and(|link| link.is_lost);
@@ -250,12 +256,13 @@ impl Table<'_> {
         worse.filter(|_| !ends.clone().any(|(row, _)| row.is_catching_up))
     }
 
-    /// Whether a bad link of the leader is much worse than those that make a quorum. A high load slows all of them, and one
-    /// is always the first to become bad.
-    fn stands_out(&self, leader: u64, link: Link) -> bool {
+    /// The leader's link to a follower, if it is bad and much worse than those that make a quorum. A high load slows all
+    /// of them, and one is always the first to become bad.
+    fn sick_link(&self, leader: u64, follower: u64) -> Option<Link> {
+        let link = self.link(leader, follower).filter(|link| link.is_bad(self.period))?;
         let links = self.others(leader).filter_map(|other| self.link(leader, other));
         let better = links.filter(|other| !other.is_lost && link.longest / FACTOR >= other.longest);
-        link.is_lost || better.count() + 1 >= self.quorum()
+        (link.is_lost || better.count() + 1 >= self.quorum()).then_some(link)
     }
 
     fn is_good(&self, a: u64, b: u64) -> bool {
