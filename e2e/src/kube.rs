@@ -30,6 +30,7 @@ mod hung_disks;
 mod inspection;
 mod install;
 mod invalid_specs;
+mod kept_credentials;
 pub mod kubernetes;
 mod large_backup;
 mod life_sites;
@@ -290,6 +291,8 @@ enum Case {
     Soak,
     /// A cluster is deleted under load and applied again. Each choice that it prints gives all writes, or an empty cluster
     RetainedVolumes,
+    /// A hosted API server and a client with a password keep their credentials while their cluster is deleted and comes back
+    KeptCredentials,
     /// A namespace of this Kubernetes is deleted, its history compacted, and one command brings it back
     Undelete,
     /// The default image changes to a missing, a crashing and a good one under three clusters. Then one changes its storage class
@@ -434,6 +437,7 @@ impl Suite {
             Case::Life => crate::life::run(k8s, &self.lives).await,
             Case::Soak => soak::run(k8s, self.lives.seed, self.soak_duration).await,
             Case::RetainedVolumes => rebuild::retained_volumes(k8s).await,
+            Case::KeptCredentials => kept_credentials::clients_return(k8s).await,
             Case::Upgrade => {
                 // A new default image reaches every cluster, and the case expects one of its own to be the first.
                 if self.main.is_some() {

@@ -36,6 +36,10 @@ pub struct Store {
 }
 
 impl Store {
+    fn hosts_file(&self) -> String {
+        format!("127.0.0.1 localhost\n{}", self.hosts)
+    }
+
     /// From the cluster's Secret for this purpose.
     pub async fn of_cluster(cluster: &Cluster) -> anyhow::Result<Store> {
         Store::of_secret(cluster, &format!("{}-apiserver", cluster.name)).await
@@ -75,7 +79,7 @@ pub struct ApiServer {
     pub process: BackgroundProcess,
     pub port: u16,
     pub maps: Api<ConfigMap>,
-    _directory: tempfile::TempDir,
+    directory: tempfile::TempDir,
 }
 
 /// ConfigMaps of the API server at a port of this machine.
@@ -91,7 +95,7 @@ impl ApiServer {
     pub async fn start(k8s: &Kubernetes, number: u16, store: &Store, flags: &[&str]) -> anyhow::Result<ApiServer> {
         let directory = tempfile::tempdir()?;
         let hosts = directory.path().join("hosts");
-        std::fs::write(&hosts, format!("127.0.0.1 localhost\n{}", store.hosts))?;
+        std::fs::write(&hosts, store.hosts_file())?;
         let mut command = k8s.script_command();
         command.args(["apiserver", &number.to_string()]).arg(&hosts);
         command.arg(format!("--etcd-servers={}", store.endpoints)).args(flags);
@@ -107,7 +111,7 @@ impl ApiServer {
             process,
             port,
             maps: config_maps(k8s, port).await?,
-            _directory: directory,
+            directory,
         };
         until(TIMEOUT, "the API server accepts a ConfigMap", || async {
             let written = server.write("first", "there").await;
@@ -115,6 +119,11 @@ impl ApiServer {
         })
         .await?;
         Ok(server)
+    }
+
+    /// Lets the store's name resolve to its present address, as the cluster's DNS would. The credentials stay.
+    pub fn resolve(&self, store: &Store) -> anyhow::Result<()> {
+        Ok(std::fs::write(self.directory.path().join("hosts"), store.hosts_file())?)
     }
 
     /// Its readiness includes checks of etcd.

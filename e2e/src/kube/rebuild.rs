@@ -276,18 +276,7 @@ async fn choose(cluster: &Cluster, others: &str, keyword: &str) -> anyhow::Resul
     let manifest = std::fs::read_to_string(k8s.file("config/samples/quick-start.yaml"))?;
     k8s.apply(&cluster.namespace, &format!("{manifest}{others}")).await?;
 
-    let offer = || async {
-        let object = cluster.object().await?;
-        let stalled = find_condition(&object, "Stalled").filter(|condition| condition["status"] == "True");
-        let message = stalled.and_then(|condition| condition["message"].as_str());
-        let mut choices = message.context("it is not stalled")?.split("set bootstrap: ").skip(1);
-        let choice = choices
-            .find(|choice| choice.contains(keyword))
-            .context("no such choice")?;
-        let end = choice.find("}. ").map_or(choice.len(), |brace| brace + 1);
-        Ok(serde_yaml::from_str::<Value>(&choice[..end])?)
-    };
-    let bootstrap = until(TIMEOUT, "the cluster offers its choices", offer).await?;
+    let bootstrap = offered_bootstrap(cluster, keyword).await?;
     ensure!(cluster.pods().await?.is_empty(), "members have started");
 
     let patch = json!({"spec": {"bootstrap": bootstrap}});
@@ -333,4 +322,20 @@ pub async fn retained_volumes(k8s: &Kubernetes) -> anyhow::Result<String> {
         "the offered volume and the offered backups have all {} acknowledged writes, and a new cluster has none",
         written.len()
     ))
+}
+
+/// The value for `bootstrap` that a stalled cluster offers, and that contains the keyword.
+pub(super) async fn offered_bootstrap(cluster: &Cluster, keyword: &str) -> anyhow::Result<Value> {
+    let offer = || async {
+        let object = cluster.object().await?;
+        let stalled = find_condition(&object, "Stalled").filter(|condition| condition["status"] == "True");
+        let message = stalled.and_then(|condition| condition["message"].as_str());
+        let mut choices = message.context("it is not stalled")?.split("set bootstrap: ").skip(1);
+        let choice = choices
+            .find(|choice| choice.contains(keyword))
+            .context("no such choice")?;
+        let end = choice.find("}. ").map_or(choice.len(), |brace| brace + 1);
+        Ok(serde_yaml::from_str::<Value>(&choice[..end])?)
+    };
+    until(TIMEOUT, "the cluster offers its choices", offer).await
 }
