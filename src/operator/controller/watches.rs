@@ -33,7 +33,7 @@ use tokio_stream::StreamExt;
 const WATCH_SECONDS: u32 = 60;
 /// Everything is listed again after this long, in case an event was lost.
 const RELIST_INTERVAL: Duration = Duration::from_secs(600);
-/// A long list is expensive, so it is repeated one interval later for each of this many objects, but at least hourly.
+/// Long lists are expensive, so the interval grows with every 10,000 objects, up to an hour.
 const RELIST_OBJECTS: usize = 10_000;
 const RELIST_INTERVALS_MAX: usize = 6;
 /// Relists of different kinds are spread over this time.

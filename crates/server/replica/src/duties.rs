@@ -2,7 +2,7 @@
 //! the cluster version and compacts the history.
 //!
 //! Invariants:
-//! - Decisions made here take effect only through the log. A proposal that was lost is repeated.
+//! - These decisions take effect only as entries of the log. A lost proposal is made again.
 //! - Only a leader revokes expired leases, changes the cluster version and starts the compactions of its schedule.
 
 mod compactor;

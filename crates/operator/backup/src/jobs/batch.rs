@@ -1,7 +1,7 @@
 //! The job that checks or deletes many stored backups of one destination.
 //!
 //! Invariants:
-//! - A backup is missing only if a request for it says so. Some stores omit objects from their listings.
+//! - A backup counts as missing only after a direct read has not found it. Some stores omit objects from their listings.
 //! - The items are handled in their order, and the results cover a prefix of them. Nothing is known of the others,
 //!   whether the job has run out of time, or of room in its termination message.
 

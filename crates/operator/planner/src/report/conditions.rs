@@ -756,7 +756,7 @@ fn within_limits(view: &ClusterView<'_>) -> Option<Draft> {
     })
 }
 
-/// Only while a member says that it is sick. Silence is no evidence that all are well, because etcd never says so.
+/// Present only while a member reports that it is sick. It is never `True`, because etcd's members report nothing.
 fn members_well(view: &ClusterView<'_>) -> Option<Draft> {
     let describe = |member: &crate::state::Member| {
         let why = member.report.as_ref()?.sickness.as_ref()?;

@@ -9,8 +9,8 @@ use super::RunLoop;
 use crate::handle::NO_LEADER_TIMEOUTS;
 use crate::listener::{Detour, Refusal};
 
-/// A request to clients is repeated after this time, which grows fourfold up to the maximum. Clients that have no other
-/// way come back each time, so that must be rare.
+/// Clients are asked to reconnect again after this time, which grows fourfold up to the maximum. That must be rare,
+/// because each request interrupts the clients that know only this member.
 const REPEAT_MIN: Duration = Duration::from_secs(30);
 const REPEAT_MAX: Duration = Duration::from_secs(1800);
 

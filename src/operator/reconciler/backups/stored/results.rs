@@ -20,8 +20,8 @@ use std::time::Duration;
 
 /// One job causes at most this many events. The status of each backup has its own result.
 const EVENTS_MAX: usize = 10;
-/// A check that has changed the phase of a backup that it has read is repeated after this long. A restore would now take
-/// another backup, and more of them may be damaged or repaired.
+/// If a check finds a backup damaged or repaired, the next check follows after this long. A restore would now take
+/// another backup, which may have changed too.
 const FOLLOW_UP: Duration = Duration::from_secs(60);
 
 /// The backups of a group by their keys. A user can give several the same one.
