@@ -80,8 +80,9 @@ fn as_written_now(mut stored: Value) -> Value {
     }
     // A journal drops these fields. The status of a local cluster had a copy of the journal.
     for path in OBSOLETE.iter().chain(&[".journal"]) {
-        if let Some(value) = stored.pointer_mut(&path.replace('.', "/")) {
-            *value = Value::Null;
+        let (parent, name) = path.rsplit_once('.').unwrap();
+        if let Some(Value::Object(fields)) = stored.pointer_mut(&parent.replace('.', "/")) {
+            fields.remove(name);
         }
     }
     stored
