@@ -24,7 +24,7 @@ use crate::node::Node;
 
 /// Leases revoked at a time, which is as many as another write may have to wait for. The next batch follows once this one
 /// is applied, or with the next tick.
-const REVOCATIONS_MAX: usize = 128;
+const REVOCATIONS_MAX: usize = 64;
 
 /// Checkpoints in one proposal (etcd server/lease/lessor.go, maxLeaseCheckpointBatchSize).
 const CHECKPOINTS_MAX: usize = 1000;

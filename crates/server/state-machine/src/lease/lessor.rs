@@ -1,6 +1,7 @@
 //! The lessor: grants, renews and expires leases.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use super::overdue::{Class, Overdue};
 use super::renewal::{Leadership, LeaseEntry, Renewal, UnappliedEntries};
 use super::{CHECKPOINT_BATCH, Deadlines, LeaseConfig, LeaseEffect, LeaseInfo, TTL_SECONDS_MAX, Uptime};
 
-/// The most leases that one call of [`Lessor::expired`] finds to be overdue, which bounds its duration.
+/// The most leases that one call of [`Lessor::expired`] looks at, which bounds its duration.
 const EXPIRIES_MAX: usize = 5_000;
 
 /// The number of leases granted and revoked since the start. Expired leases are revoked, too.
@@ -35,7 +36,7 @@ struct Lease {
     remaining_ttl: i64,
     /// `None` if this member is not the primary.
     expiry: Option<Uptime>,
-    /// The key of the lease in [`Lessor::expiring`]; after the expiry, the time of the next revocation attempt.
+    /// When [`Lessor::expired`] looks at it next: at or before its expiry, or for another attempt to revoke it.
     /// `None` while it is in [`Lessor::overdue`].
     due: Option<Uptime>,
     keys: BTreeSet<Bytes>,
@@ -81,8 +82,9 @@ pub struct Lessor {
     /// `None` if this member does not lead.
     leadership: Option<Leadership>,
     unapplied: UnappliedEntries,
-    /// Primary only: when each lease expires or should be revoked again.
-    expiring: BTreeSet<(Uptime, i64)>,
+    /// Primary only: when each lease is due. An entry counts only if it equals the `due` of its lease. A heap needs no
+    /// sorting, for which requests would wait whenever the leadership moves.
+    expiring: BinaryHeap<Reverse<(Uptime, i64)>>,
     overdue: Overdue,
     /// The number of leases of each owner.
     owners: BTreeMap<Arc<str>, usize>,
@@ -169,8 +171,10 @@ impl Lessor {
             Some(count) if *count > 1 => *count -= 1,
             _ => drop(self.owners.remove(&lease.owner)),
         }
-        if let Some(due) = lease.due {
-            self.expiring.remove(&(due, id));
+
+        // Otherwise the entries of revoked leases would take memory for as long as their TTL.
+        if self.expiring.len() > 2 * self.leases.len() {
+            self.rebuild_expiring();
         }
         Ok(())
     }
@@ -341,11 +345,13 @@ impl Lessor {
                 lease.lifetime(&config)
             };
             lease.expiry = Some(now.saturating_add(extend).saturating_add(lifetime));
+            lease.due = lease.expiry;
             if config.checkpoint && lifetime > config.checkpoint_interval {
                 self.checkpoints.insert((now + config.checkpoint_interval, *id));
             }
         }
-        self.schedule_expiries();
+        self.overdue = Overdue::default();
+        self.rebuild_expiring();
     }
 
     /// Shortens the leases to what the previous primary has left of them, counted from now. So the time in which nobody
@@ -366,19 +372,15 @@ impl Lessor {
             if !is_other && !is_renewed {
                 let deadline = now.saturating_add(remaining.max(time_min));
                 lease.expiry = lease.expiry.map(|expiry| expiry.min(deadline));
+                lease.due = lease.due.map(|due| due.min(deadline));
             }
         }
-        self.schedule_expiries();
+        self.rebuild_expiring();
     }
 
-    /// Sorts all leases at once, which is several times faster than inserting each.
-    fn schedule_expiries(&mut self) {
-        let due = self.leases.iter_mut().filter_map(|(id, lease)| {
-            lease.due = lease.expiry;
-            Some((lease.expiry?, *id))
-        });
-        self.expiring = due.collect();
-        self.overdue = Overdue::default();
+    fn rebuild_expiring(&mut self) {
+        let due = self.leases.iter().filter_map(|(id, lease)| Some((lease.due?, *id)));
+        self.expiring = due.map(Reverse).collect();
     }
 
     /// The remaining times, without a term or an index. There are none unless this member is the primary.
@@ -411,13 +413,18 @@ impl Lessor {
             return expired;
         }
         for _ in 0..EXPIRIES_MAX {
-            let Some((_, id)) = self.expiring.first().copied().filter(|(due, _)| *due <= now) else {
+            let Some(Reverse((due, id))) = self.expiring.peek().copied().filter(|next| next.0.0 <= now) else {
                 break;
             };
-            self.expiring.pop_first();
-            if let Some(lease) = self.leases.get_mut(&id) {
-                lease.due = None;
-                self.overdue.push(Class::new(lease.owner.clone(), lease.ttl), id);
+            self.expiring.pop();
+            let Some(lease) = self.leases.get_mut(&id).filter(|lease| lease.due == Some(due)) else {
+                continue;
+            };
+            // Renewals have only moved the expiry.
+            lease.due = lease.expiry.filter(|expiry| *expiry > now);
+            match lease.due {
+                Some(due) => self.expiring.push(Reverse((due, id))),
+                None => self.overdue.push(Class::new(lease.owner.clone(), lease.ttl), id),
             }
         }
         while expired.len() < limit
@@ -435,7 +442,7 @@ impl Lessor {
                 now + self.config.retry_interval
             };
             lease.due = Some(again);
-            self.expiring.insert((again, id));
+            self.expiring.push(Reverse((again, id)));
             expired.extend((!is_changing).then_some(id));
         }
         expired
@@ -470,12 +477,11 @@ impl Lessor {
         let Some(lease) = self.leases.get_mut(&id) else {
             return;
         };
-        if let Some(due) = lease.due.take() {
-            self.expiring.remove(&(due, id));
-        }
         lease.expiry = Some(expiry);
-        lease.due = Some(expiry);
-        self.expiring.insert((expiry, id));
+        if lease.due.is_none_or(|due| expiry < due) {
+            lease.due = Some(expiry);
+            self.expiring.push(Reverse((expiry, id)));
+        }
     }
 
     fn schedule_checkpoint(&mut self, id: i64, now: Uptime) {
