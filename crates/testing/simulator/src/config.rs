@@ -67,6 +67,9 @@ pub struct WorldConfig {
     pub election_ticks: u64,
     /// Whether leases are checkpointed.
     pub checkpoint: bool,
+    /// A checkpoint rounds up to seconds, so a lease needs more than one of them to get any.
+    #[serde(default = "short_checkpoint_interval")]
+    pub checkpoint_interval: Time,
     /// Responses that a watch stream buffers.
     pub watch_buffer: usize,
     /// Revisions that a lagging watcher reads at once.
@@ -135,6 +138,10 @@ fn unlimited() -> u64 {
     64 << 20
 }
 
+fn short_checkpoint_interval() -> Time {
+    700 * MS
+}
+
 impl WorldConfig {
     pub fn election_timeout(&self) -> Time {
         self.tick * self.election_ticks
@@ -193,6 +200,7 @@ impl WorldConfig {
             tick,
             election_ticks,
             checkpoint: random.chance(300),
+            checkpoint_interval: 1100 * MS,
             watch_buffer: *random.pick(&[1, 3, 128]),
             catch_up_window: *random.pick(&[1, 7, 1000]),
             thread_delay: *random.pick(&[0, 0, 300, 3 * MS, 30 * MS]),
@@ -223,7 +231,7 @@ impl WorldConfig {
             config.favor_combined_fault(random);
         }
         if members > 1 && random.chance(120) {
-            config.favor_lease_handovers();
+            config.favor_lease_handovers(random);
         }
         config.restored_keys = *random.pick(&[0, 0, 0, 5]);
         // An outsider is a faulty member until it is repaired, so a minority's permanent faults would be too many.
@@ -237,10 +245,14 @@ impl WorldConfig {
     }
 
     /// Only a leader that hears all members passes on its deadlines, so other faults are rare.
-    fn favor_lease_handovers(&mut self) {
+    fn favor_lease_handovers(&mut self, random: &mut Random) {
         self.faults.extend(vec![Fault::LeaseHandover; 8 * self.faults.len()]);
         (self.leases, self.drop, self.leader_isolation) = (true, 0, 0);
         (self.duration, self.fault_pause) = (8 * SECOND, SECOND / 2);
+        if random.chance(300) {
+            // A leader must last until its first checkpoints.
+            (self.checkpoint, self.fault_pause) = (true, SECOND);
+        }
     }
 
     /// Makes one of the faults with several steps frequent, and sets the limits with which it reaches its last step.

@@ -8,15 +8,12 @@
 //!   holder.
 //! - No lease ends before its TTL has passed since its last acknowledged renewal, whatever a handover passes on.
 
-use proto::etcdserverpb::{
-    InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, LeaseGrantRequest, LeaseRevokeRequest,
-};
+use proto::etcdserverpb::{InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest};
 use replica::Input;
 use replica::state_machine::Uptime;
 use replica::state_machine::lease::Renewal;
 
-use crate::random::Random;
-use crate::world::{Event, ProcessId, SECOND, TTL_MAX, Time, World};
+use crate::world::{Event, ProcessId, SECOND, Time, UNKEPT_IDS, World};
 
 /// The longest wait of a renewal that has no reason to wait. It allows for one lost request for a confirmation.
 const RESPONSE_TIME_MAX: Time = SECOND;
@@ -41,74 +38,18 @@ pub struct PendingRenewal {
     is_due_since: Option<Time>,
 }
 
-/// What happens to a lease without a keeper around a handover.
-#[derive(Debug, Clone, Copy)]
-pub enum LeaseStep {
-    Grant,
-    Renew,
-    /// Revokes it, and grants its ID again.
-    Revoke,
+impl PendingRenewal {
+    pub fn new(lease: KeptLease, requested_at: Time) -> PendingRenewal {
+        PendingRenewal {
+            lease,
+            requested_at,
+            arrived: None,
+            is_due_since: None,
+        }
+    }
 }
 
-/// The IDs of the leases without a keeper. Those of clients are far from them.
-const UNKEPT_IDS: std::ops::RangeInclusive<i64> = 1..=6;
-
 impl World {
-    /// Moves the leadership, sometimes twice. Around that, leases that nobody keeps are renewed once, or replaced.
-    pub(crate) fn hand_over_leases(&mut self, members: &[u64], random: &mut Random) -> bool {
-        let Some(leader) = self.leader().filter(|_| self.config.leases) else {
-            return false;
-        };
-        let transfer = 4 * (self.config.latency + self.config.sync + self.config.thread_delay);
-        for id in UNKEPT_IDS {
-            let step = if self.oracle.model.leases.contains_key(&id) {
-                *random.pick(&[LeaseStep::Renew, LeaseStep::Renew, LeaseStep::Revoke])
-            } else {
-                LeaseStep::Grant
-            };
-            if random.chance(500) {
-                let latest = *random.pick(&[transfer / 4, transfer, 4 * transfer]);
-                self.schedule(random.within(0, latest), Event::Lease(id, step));
-            }
-        }
-
-        let successor = *random.pick(members);
-        self.feed(self.process_id(leader), Input::TransferLeader(successor));
-        if random.chance(400) {
-            let delay = random.within(transfer, 6 * transfer);
-            self.feed_soon(delay, self.process_id(successor), Input::TransferLeader(leader));
-            self.feed_soon(
-                delay + 2 * transfer,
-                self.process_id(leader),
-                Input::TransferLeader(successor),
-            );
-        }
-        true
-    }
-
-    pub(crate) fn take_lease_step(&mut self, id: i64, step: LeaseStep) {
-        let Some(leader) = self.leader().filter(|_| !self.faults_over) else {
-            return;
-        };
-        let (mut request, exists) = (
-            InternalRaftRequest::default(),
-            self.oracle.model.leases.contains_key(&id),
-        );
-        match step {
-            LeaseStep::Renew => return self.send_renewal(KeptLease { id, ttl: TTL_MAX }),
-            // Like any client, it waits for the revocation.
-            LeaseStep::Grant if exists => return self.schedule(self.config.tick, Event::Lease(id, step)),
-            LeaseStep::Grant => request.lease_grant = Some(LeaseGrantRequest { id, ttl: TTL_MAX }),
-            LeaseStep::Revoke => {
-                request.lease_revoke = Some(LeaseRevokeRequest { id });
-                self.schedule(self.config.tick, Event::Lease(id, LeaseStep::Grant));
-            }
-        }
-        if let Some(request_id) = self.propose(leader, request) {
-            self.oracle.unkept_requests.insert(request_id, self.now);
-        }
-    }
-
     /// Sends a renewal to any member that considers itself leader. Some keepers continue after a revocation, and some
     /// crash.
     pub(crate) fn keep_lease(&mut self, lease: KeptLease) {
@@ -128,12 +69,7 @@ impl World {
             return;
         }
         let leader = *self.random.pick(&leaders);
-        let renewal = PendingRenewal {
-            lease,
-            requested_at: self.now,
-            arrived: None,
-            is_due_since: None,
-        };
+        let renewal = PendingRenewal::new(lease, self.now);
         let delay = self.random.around(self.config.latency);
         self.schedule(delay, Event::Renew(self.process_id(leader), Box::new(renewal)));
     }

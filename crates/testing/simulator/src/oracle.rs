@@ -5,7 +5,7 @@
 //! - A term has one leader, in one process. A member's term never decreases and it votes once a term, across restarts
 //!   too.
 //! - A candidate counts votes in a configuration that is at most one change of voters behind its log.
-//! - Leases do not expire early.
+//! - Leases do not expire early, and a new leader leaves time for the renewals that could not reach its predecessor.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,9 +14,10 @@ use proto::etcdserverpb::InternalRaftRequest;
 use proto::raftpb::{ConfChange, ConfChangeType, Message};
 use replica::state_machine::Audit;
 
+use crate::config::WorldConfig;
 use crate::impatience::WithdrawnWrites;
 use crate::model::{ExpectedResult, Model};
-use crate::world::{ProcessId, Time};
+use crate::world::{ProcessId, SECOND, Time};
 
 /// A request that is in the log.
 #[derive(Debug, Clone)]
@@ -51,12 +52,18 @@ pub struct Oracle {
     pub revoked_leases: BTreeSet<i64>,
     /// When each grant or revocation of a lease without a keeper was proposed, by its request ID.
     pub unkept_requests: BTreeMap<u64, Time>,
+    /// When each term got its leader.
+    elected_at: BTreeMap<u64, Time>,
+    /// The terms whose leader, in its last round, had not heard one of the voters for an election timeout.
+    pub terms_with_lost_link: BTreeSet<u64>,
     /// Error of the members' clocks, in thousandths.
     drift: u64,
+    election_timeout: Time,
+    has_checkpoints: bool,
 }
 
 impl Oracle {
-    pub fn new(ttl_min: i64, drift: u64) -> Oracle {
+    pub fn new(ttl_min: i64, config: &WorldConfig) -> Oracle {
         Oracle {
             model: Model::new(ttl_min),
             log: Vec::new(),
@@ -71,7 +78,11 @@ impl Oracle {
             withdrawn: WithdrawnWrites::default(),
             revoked_leases: BTreeSet::new(),
             unkept_requests: BTreeMap::new(),
-            drift,
+            elected_at: BTreeMap::new(),
+            terms_with_lost_link: BTreeSet::new(),
+            drift: config.drift,
+            election_timeout: config.election_timeout(),
+            has_checkpoints: config.checkpoint,
         }
     }
 
@@ -159,9 +170,9 @@ impl Oracle {
         if let Some(revoke) = &request.lease_revoke
             && !self.revoked_leases.contains(&revoke.id)
             && unkept_at.is_none()
-            && self.model.leases.contains_key(&revoke.id)
+            && let Some(ttl) = self.model.leases.get(&revoke.id)
         {
-            let end = self.lease_end(revoke.id, term);
+            let end = self.lease_end(revoke.id, term).max(self.end_of_grace(*ttl, term));
             if now < end {
                 return Err(format!(
                     "lease {} was revoked at index {index}, {} ms too early",
@@ -205,7 +216,25 @@ impl Oracle {
 
     /// The time in which the fastest clock counts a TTL.
     fn shortest_duration(&self, ttl: i64) -> Time {
-        (ttl.max(0) as u64) * (1000 - self.drift.min(1000) * 2) * 1000
+        self.shortest(ttl.max(0) as u64 * SECOND)
+    }
+
+    fn shortest(&self, time: Time) -> Time {
+        time * (1000 - self.drift.min(1000) * 2) / 1000
+    }
+
+    /// Until when the leader of a term must wait for renewals. One that was sent during the election needs time to find it.
+    /// Behind a lost link, a client may have sent all of them in vain, so it needs the whole TTL.
+    fn end_of_grace(&self, ttl: i64, term: u64) -> Time {
+        let has_missed_renewals = self.terms_with_lost_link.contains(&(term - 1)) && !self.has_checkpoints;
+        let ttl = ttl as Time * SECOND;
+        // A lease that this leader has granted itself may be shorter than an election.
+        let grace = if has_missed_renewals {
+            ttl
+        } else {
+            ttl.min(self.election_timeout)
+        };
+        self.elected_at.get(&term).map_or(0, |at| at + self.shortest(grace))
     }
 
     /// The leader of a term must not revoke a lease before this time.
@@ -257,8 +286,9 @@ impl Oracle {
     }
 
     /// A process considers itself leader. Another process of the same member would have another log.
-    pub fn leads(&mut self, pid: ProcessId, term: u64) -> Result<(), String> {
+    pub fn leads(&mut self, pid: ProcessId, term: u64, now: Time) -> Result<(), String> {
         let ProcessId { member, .. } = pid;
+        self.elected_at.entry(term).or_insert(now);
         let first = *self.leaders.entry(term).or_insert(pid);
         if first == pid {
             Ok(())

@@ -13,6 +13,7 @@ mod event;
 mod faults;
 mod forced;
 mod health;
+mod lease_handovers;
 mod liveness;
 mod maintenance;
 mod member;
@@ -50,6 +51,7 @@ use crate::trace::Trace;
 use crate::watch_client::WatchClient;
 
 pub use self::event::{Event, ProcessId};
+pub(crate) use self::lease_handovers::UNKEPT_IDS;
 pub(crate) use self::member::PendingRead;
 pub use self::member::{Member, Process};
 
@@ -87,6 +89,8 @@ pub struct World {
     /// set.
     links: BTreeMap<(u64, u64), Time>,
     blocked_links: BTreeSet<(u64, u64)>,
+    /// When each link has last delivered a message.
+    delivered_at: BTreeMap<(u64, u64), Time>,
     /// Extra latency of slow links.
     slow_links: BTreeMap<(u64, u64), Time>,
     pub(crate) clients: Vec<Client>,
@@ -191,10 +195,11 @@ impl World {
             members: BTreeMap::new(),
             links: BTreeMap::new(),
             blocked_links: BTreeSet::new(),
+            delivered_at: BTreeMap::new(),
             slow_links: BTreeMap::new(),
             clients: (0..config.clients).map(Client::new).collect(),
             watchers: (0..config.watchers).map(WatchClient::new).collect(),
-            oracle: Oracle::new(TTL_MIN, config.drift),
+            oracle: Oracle::new(TTL_MIN, &config),
             history: History::default(),
             trace: Trace::new(verbose),
             stats: Stats::default(),

@@ -7,10 +7,11 @@ use replica::{DatabaseReport, Fatal, Input, PersistReport};
 
 use super::Time;
 use super::faults::Recovery;
+use super::lease_handovers::LeaseStep;
 use super::snapshots::SnapshotTransfer;
 use crate::client::{Reply, Request};
 use crate::impatience::Withdrawal;
-use crate::keeper::{KeptLease, LeaseStep, PendingRenewal};
+use crate::keeper::{KeptLease, PendingRenewal};
 
 /// Clients are named by their number, and their requests by the client's turn.
 pub enum Event {
@@ -41,8 +42,8 @@ pub enum Event {
     RequestTimeout(usize, u64),
     /// A member learns that the client of the proposal with this id has given up.
     Withdraw(ProcessId, u64, Withdrawal),
-    /// A client sends the next renewal of a lease.
     Lease(i64, LeaseStep),
+    /// A client sends the next renewal of a lease.
     KeepLease(KeptLease),
     /// A member tries to renew a lease.
     Renew(ProcessId, Box<PendingRenewal>),

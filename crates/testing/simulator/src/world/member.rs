@@ -233,7 +233,7 @@ impl World {
         config.state.lease.ttl_seconds_min = TTL_MIN;
         // Some members lack the gate, as during its rollout.
         config.state.lease.checkpoint = world.checkpoint && !seed.is_multiple_of(4);
-        config.state.lease.checkpoint_interval = uptime(700 * MS);
+        config.state.lease.checkpoint_interval = uptime(world.checkpoint_interval);
         config.state.lease.retry_interval = uptime(1500 * MS);
 
         config.backlog_bytes = world.backlog_bytes;

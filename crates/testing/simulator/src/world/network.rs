@@ -134,6 +134,7 @@ impl World {
             message.commit,
             message.entries.len() as u64,
         ]);
+        self.delivered_at.insert((from, to), self.now);
         self.feed(self.process_id(to), Input::Message(message));
     }
 

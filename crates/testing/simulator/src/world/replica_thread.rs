@@ -19,6 +19,7 @@ impl World {
         let period = (tick - tick * member.drift / 1000) as u64;
         self.schedule(period, Event::Tick(pid));
         self.feed(pid, Input::Tick);
+        self.renew_beside_checkpoint(pid);
         self.check_disk_progress(pid.member);
         self.check_memory(pid.member);
         self.check_handovers(pid.member);
@@ -89,6 +90,7 @@ impl World {
         };
         process.round_scheduled = false;
         let has_watch_work = process.watch_flag.take();
+        self.note_lost_links(pid.member);
         self.schedule_round(pid);
         if has_watch_work {
             self.schedule_watches(pid, self.config.thread_delay + 1);
@@ -279,7 +281,7 @@ impl World {
 
         if is_leader {
             let pid = self.process_id(id);
-            let result = self.oracle.leads(pid, term);
+            let result = self.oracle.leads(pid, term, now);
             self.check(result);
         }
 
