@@ -66,7 +66,7 @@ async fn list_regularly(recording: &Recording) {
 }
 
 async fn list(recording: &Recording) -> Result<(), Error> {
-    let location = (recording.job.open)()?;
+    let location = (recording.job.open)()?.for_archive()?;
     let (before, known) = recording.state().start_listing();
     let prefix = format!("{}{}/", location.below(), recording.job.cluster);
     let mut listing = Listing::new(location, prefix);

@@ -136,6 +136,18 @@ impl StoreLocation {
         location
     }
 
+    /// This location for an archive. Below the name of a file, no restore would find its segments.
+    pub fn for_archive(self) -> Result<StoreLocation, store::Error> {
+        let Some(key) = &self.key else { return Ok(self) };
+        Err(store::Error::Invalid {
+            field: "destination",
+            reason: format!(
+                "{} is a file, but a continuous backup needs a directory",
+                self.store.uri(key)
+            ),
+        })
+    }
+
     /// The common start of all keys in this location.
     pub fn below(&self) -> String {
         match (&self.key, self.prefix.as_str()) {
@@ -205,13 +217,13 @@ mod tests {
         let volume = tempfile::tempdir().unwrap();
         std::fs::create_dir_all(volume.path().join("backups/db")).unwrap();
         std::fs::write(volume.path().join("backups/db/a.db"), "").unwrap();
-        let key = |path: &str| {
+        let open = |path: &str| {
             let store = serde_yaml::from_str(&format!("pvc: {{claimName: c, subPath: {path}}}")).unwrap();
             let secrets = crate::jobs::pod::MountedSecrets(volume.path().into());
-            StoreLocation::open(&store, &secrets, StoreContext::Pod(volume.path()))
-                .unwrap()
-                .key
+            StoreLocation::open(&store, &secrets, StoreContext::Pod(volume.path())).unwrap()
         };
-        assert_eq!((key("backups"), key("backups/db/a.db")), (None, Some("a.db".into())));
+        let (directory, file) = (open("backups"), open("backups/db/a.db"));
+        assert_eq!((directory.key.as_deref(), file.key.as_deref()), (None, Some("a.db")));
+        assert!(directory.for_archive().is_ok() && file.for_archive().is_err());
     }
 }
