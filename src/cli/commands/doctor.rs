@@ -80,6 +80,8 @@ struct Report<'a> {
     failed: usize,
     unseen: usize,
     findings: &'a [Finding],
+    #[serde(skip)]
+    problems: &'a [crate::cli::describe::tasks::Problem],
 }
 
 /// Prints the findings. Returns whether no check failed.
@@ -106,6 +108,7 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
         failed,
         unseen,
         findings: &findings,
+        problems: &facts.problems,
     };
     table::print(&report, output, |colors| text(&report, colors))?;
     Ok(failed == 0)
@@ -137,7 +140,8 @@ fn text(report: &Report<'_>, colors: bool) -> String {
                 Verdict::Unseen => ("  ? ", Paint::Warning),
             };
             let word = table::paint(word, style, colors);
-            let _ = writeln!(text, "  {word}  {}: {}", finding.check, finding.seen);
+            let seen = judge::without_repetition(report.problems, finding);
+            let _ = writeln!(text, "  {word}  {}: {seen}", finding.check);
             if !finding.remedy.is_empty() {
                 let _ = writeln!(text, "        -> {}", finding.remedy);
             }

@@ -61,7 +61,7 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
 
     let mut findings = health::problems(facts);
     findings.extend(debug_build::warning(facts));
-    findings.extend(checks.iter().map(|check| without_repetition(facts, check(facts))));
+    findings.extend(checks.iter().map(|check| check(facts)));
     findings.extend(security::empty_start(facts));
     findings.extend(security::unused_credentials(facts));
     findings.extend(security::unused_volumes(facts));
@@ -69,12 +69,15 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
     findings
 }
 
-/// A check may fail because of a problem that the report starts with. It then refers to that problem.
-fn without_repetition(facts: &Facts, mut finding: Finding) -> Finding {
-    if matches!(finding.verdict, Verdict::Warn | Verdict::Fail) && tasks::is_listed(&facts.problems, &finding.seen) {
-        "see the problems above".clone_into(&mut finding.seen);
+/// What a finding says to a reader. If its check fails because of a problem that the report starts with, it refers to
+/// that problem.
+pub(super) fn without_repetition<'a>(problems: &[Problem], finding: &'a Finding) -> &'a str {
+    let has_failed = matches!(finding.verdict, Verdict::Warn | Verdict::Fail) && finding.check != health::PROBLEM;
+    if has_failed && tasks::is_listed(problems, &finding.seen) {
+        "see the problems above"
+    } else {
+        &finding.seen
     }
-    finding
 }
 
 fn finding(section: Section, check: &'static str, verdict: Verdict, seen: String, remedy: &str) -> Finding {

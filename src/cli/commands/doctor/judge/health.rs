@@ -17,7 +17,7 @@ use std::time::Duration;
 const DAY: i64 = 86_400;
 const RETRY: &str = "check the quorum and the credentials, and run doctor again";
 
-const PROBLEM: &str = "problem";
+pub(super) const PROBLEM: &str = "problem";
 pub(super) const RECORDER_REMEDY: &str = "see the condition Archiving of the EtcdBackup, and its recorder's log";
 pub(super) const BACKUP_REMEDY: &str = "kubectl quorate status shows the state of each backup";
 

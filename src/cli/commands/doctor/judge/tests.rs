@@ -237,7 +237,9 @@ fn what_the_operator_and_a_member_report_is_shown_once() {
 
     let found = not_passed(&facts);
     for text in ["m2 is sick", prefix] {
-        let with_text = found.iter().filter(|finding| finding.seen.contains(text));
+        let with_text = found
+            .iter()
+            .filter(|finding| super::without_repetition(&facts.problems, finding).contains(text));
         assert_eq!(with_text.count(), 1, "{found:#?}");
     }
     assert!(found.iter().any(|finding| finding.verdict == Verdict::Fail));
