@@ -1,7 +1,7 @@
 //! Clients keep their copies of their Secrets while their cluster is deleted and comes back.
 
 use super::apiserver::{ApiServer, Store};
-use super::cluster::Cluster;
+use super::cluster::{Cluster, find_condition};
 use super::kubernetes::Kubernetes;
 use super::rebuild::offered_bootstrap;
 use crate::harness::access::Access;
@@ -99,6 +99,12 @@ pub async fn clients_return(k8s: &Kubernetes) -> anyhow::Result<String> {
     };
     let from_volume = recreate(&cluster, &manifest, Some("pvc:")).await?;
     check_clients("after the deletion").await?;
+    let object = cluster.object().await?;
+    let advice = &find_condition(&object, "VolumesLeft").context("no volume is left")?["message"];
+    ensure!(
+        !advice.to_string().contains("create it again"),
+        "after a restore: {advice}"
+    );
 
     recreate(&cluster, &manifest, Some("{new:")).await?;
     let stranger = until(TIMEOUT, "app has a new Secret", || Client::copy(&cluster, "app")).await?;

@@ -177,7 +177,7 @@ async fn stop<R: BackupRuntime>(
             ConditionType::Archiving,
             ConditionStatus::False,
             ConditionReason::Suspended,
-            "suspend is true",
+            "nothing is archived while spec.suspend is true",
             now,
         ),
         None => {

@@ -681,6 +681,13 @@ fn volumes_left(view: &ClusterView<'_>) -> Option<Draft> {
                 volumes.names.join(", ")
             );
         }
+        if matches!(&view.spec.bootstrap, Bootstrap::Restore(source) if !source.is_optional) {
+            return format!(
+                "an earlier cluster of this name left the volumes {}. This one has the data that spec.bootstrap \
+                 names, and does not use them: check that it has all your writes, and then delete them",
+                volumes.names.join(", ")
+            );
+        }
         format!(
             "an earlier cluster of this name left volumes that this one does not use: delete them, or this \
              EtcdCluster and create it again. {}",
@@ -747,12 +754,15 @@ fn within_limits(view: &ClusterView<'_>) -> Option<Draft> {
         .filter(|usage| usage.percent() >= crate::vocabulary::limits::NEARLY_USED_PERCENT);
     let near: Vec<String> = near.map(ToString::to_string).collect();
     (!limits.is_empty()).then(|| {
-        Draft::none_of(
-            ConditionType::ClientsWithinLimits,
-            &near,
-            ConditionReason::BelowLimits,
-            ConditionReason::LimitNearlyUsed,
-        )
+        let kind = ConditionType::ClientsWithinLimits;
+        if near.is_empty() {
+            return Draft::new(kind, true, ConditionReason::BelowLimits, String::new());
+        }
+        let message = format!(
+            "{}. Requests that would exceed a limit are delayed or rejected: reduce the use, or raise the limit",
+            near.join(", ")
+        );
+        Draft::new(kind, false, ConditionReason::LimitNearlyUsed, message)
     })
 }
 
