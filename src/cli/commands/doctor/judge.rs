@@ -72,7 +72,7 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
 /// What a finding says to a reader. If its check fails because of a problem that the report starts with, it refers to
 /// that problem.
 pub(super) fn without_repetition<'a>(problems: &[Problem], finding: &'a Finding) -> &'a str {
-    let has_failed = matches!(finding.verdict, Verdict::Warn | Verdict::Fail) && finding.check != health::PROBLEM;
+    let has_failed = matches!(finding.verdict, Verdict::Warn | Verdict::Fail) && !health::is_problem(finding);
     if has_failed && tasks::is_listed(problems, &finding.seen) {
         "see the problems above"
     } else {

@@ -17,13 +17,19 @@ use std::time::Duration;
 const DAY: i64 = 86_400;
 const RETRY: &str = "check the quorum and the credentials, and run doctor again";
 
-pub(super) const PROBLEM: &str = "problem";
+const PROBLEM: &str = "problem";
+const SICKNESS: &str = "no member is sick";
 pub(super) const RECORDER_REMEDY: &str = "see the condition Archiving of the EtcdBackup, and its recorder's log";
 pub(super) const BACKUP_REMEDY: &str = "kubectl quorate status shows the state of each backup";
 
 fn sickness(seen: String) -> Finding {
     let fix = "repair or replace its disk, its node or its links: see docs/runbooks/slow-disk.md";
-    finding(Section::Health, "no member is sick", Verdict::Warn, seen, fix)
+    finding(Section::Health, SICKNESS, Verdict::Warn, seen, fix)
+}
+
+/// Whether a finding states a problem, as opposed to the result of a check.
+pub(super) fn is_problem(finding: &Finding) -> bool {
+    [PROBLEM, SICKNESS].contains(&finding.check)
 }
 
 fn of_problem(problem: &Problem) -> Finding {
