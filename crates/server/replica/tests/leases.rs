@@ -57,6 +57,8 @@ fn lagging_leader_renews_all_leases_without_unapplied_entries() {
         world.propose_put(leader, "k", "v");
         world.ticks(TIMEOUT + 2);
         world.renew(leader, 1);
+        // The confirmation of that renewal must not count for the later ones.
+        world.now += std::time::Duration::from_millis(1);
         world.hung.remove(&followers[1]);
         assert!(revoke(&mut world, followers[0], 1));
         grant(&mut world, followers[0], 3);

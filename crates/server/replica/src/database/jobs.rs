@@ -81,7 +81,8 @@ impl<D: Disk> Database<D> {
 
     fn commit(&mut self, node: &Node<D>, state: &mut StateMachine<D>, now: Uptime) -> Option<Job<D>> {
         // Commits run one at a time, and the database cannot commit a partly applied entry.
-        if self.is_loading() || state.backend().is_committing() || state.is_applying() || self.snapshots.is_taken() {
+        let is_replaced = self.is_loading() && !mutant::planted(Bug::AcceptCommitOfReplacedDatabase);
+        if is_replaced || state.backend().is_committing() || state.is_applying() || self.snapshots.is_taken() {
             return None;
         }
         let is_recorded = self.snapshots.is_record_due(&self.config, state.applied().index);
