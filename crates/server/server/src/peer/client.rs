@@ -29,7 +29,7 @@ use super::failures::Failures;
 use super::incarnations;
 use super::pool::ConnectionPool;
 use super::protocol::{
-    CLUSTER_ID_HEADER, FROM_HEADER, INCARNATION_HEADER, MIN_CLUSTER_VERSION, MIN_CLUSTER_VERSION_HEADER,
+    CLUSTER_ID_HEADER, FROM_HEADER, MIN_CLUSTER_VERSION, MIN_CLUSTER_VERSION_HEADER,
     PEER_URLS_HEADER, PeerBody, SERVER_VERSION_HEADER, TO_HEADER, full_body, set_header,
 };
 use crate::config::{Url, VERSION};
@@ -187,10 +187,7 @@ impl PeerClient {
         set_header(headers, SERVER_VERSION_HEADER, VERSION)?;
         set_header(headers, MIN_CLUSTER_VERSION_HEADER, MIN_CLUSTER_VERSION)?;
         set_header(headers, CLUSTER_ID_HEADER, &format!("{:x}", identity.cluster_id))?;
-        // The incarnation names this member's data directory. It is 0 until `with_identity` sets it.
-        if identity.incarnation.name != 0 {
-            set_header(headers, INCARNATION_HEADER, &incarnations::format(identity.incarnation))?;
-        }
+        incarnations::set_own(identity.incarnation, headers);
         if !identity.peer_urls.is_empty() {
             set_header(headers, PEER_URLS_HEADER, &identity.peer_urls.join(","))?;
         }

@@ -5,8 +5,8 @@
 //! Invariants:
 //! - Incarnations are sent in headers of their own, which Go members neither send nor read: a request without them is
 //!   not checked.
-//! - A peer's incarnation is on disk before the peer's first request is accepted. It is deleted when the member is
-//!   removed, since member IDs are never reused.
+//! - A peer's incarnation is on disk before the peer's first request is accepted, or its stream is read. It is deleted
+//!   when the member is removed, since member IDs are never reused.
 //! - A mismatch is always reported with status 412: 410 and 403 would make a Go member shut down.
 //! - A directory that already held a log when it was named is "adopted": it came from etcd, or from a copy without the
 //!   name. It has not lost data, so its new name replaces the old one. A restored snapshot is not adopted: it has
@@ -22,14 +22,20 @@ use http::HeaderMap;
 use parking_lot::Mutex;
 use replica::Incarnation;
 
-use super::protocol::{EXPECTED_INCARNATION_HEADER, set_header};
+use super::protocol::{EXPECTED_INCARNATION_HEADER, INCARNATION_HEADER, set_header};
 
 const ADOPTED_SUFFIX: &str = ";adopted";
 /// Part of every mismatch error, by which the rejected member recognizes it.
 const MISMATCH: &str = "another data directory";
 
-/// Formats an incarnation as a header value.
-pub fn format(incarnation: Incarnation) -> String {
+/// Names this member's directory, once it has one.
+pub fn set_own(own: Incarnation, headers: &mut HeaderMap) {
+    if let Some(value) = format(own).parse().ok().filter(|_| own.name != 0) {
+        headers.insert(INCARNATION_HEADER, value);
+    }
+}
+
+fn format(incarnation: Incarnation) -> String {
     let suffix = if incarnation.adopted { ADOPTED_SUFFIX } else { "" };
     format!("{:032x}{suffix}", incarnation.name)
 }

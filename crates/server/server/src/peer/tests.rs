@@ -204,7 +204,7 @@ async fn stream_preserves_message_order() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn peer_is_active_once_it_has_dialled() {
+async fn one_dial_makes_two_members_known_to_each_other() {
     let (a, b) = (start_node(1).await, start_node(2).await);
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let silent_url = format!("http://{}", silent.local_addr().unwrap());
@@ -216,6 +216,11 @@ async fn peer_is_active_once_it_has_dialled() {
     a.transport.set_peers(&members, &[]);
     b.transport.set_peers(&members, &[]);
     eventually("the peer is active", async || a.transport.active_since(b.id)).await;
+
+    eventually("the stream is read", async || b.transport.active_since(a.id)).await;
+    let other_directory = format!("{:032x}", 7);
+    assert!(a.transport.incarnations().check(b.id, &other_directory).is_err());
+    assert!(b.transport.incarnations().check(a.id, &other_directory).is_err());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -18,6 +18,7 @@ use super::state::LinkState;
 use crate::error::Error;
 use crate::peer::codec::{Decoder, StreamKind};
 use crate::peer::incarnations;
+use crate::peer::protocol::{INCARNATION_HEADER, header};
 
 /// A stream without data for this long has ended (etcd's ConnReadTimeout); the peer sends a heartbeat every third of
 /// it.
@@ -61,7 +62,15 @@ async fn dial(state: &LinkState, kind: StreamKind) -> io::Result<Incoming> {
 
     let response = client.send(&mut connection, request).await?;
     match response.status() {
-        StatusCode::OK => Ok(response.into_body()),
+        StatusCode::OK => {
+            // The peer may lose its data before it has dialled this member. With a full disk, this stream is the only way
+            // to hear a new member, so a failure to save does not end it.
+            let incarnation = header(response.headers(), INCARNATION_HEADER).unwrap_or_default();
+            match state.shared.incarnations.register(state.peer_id, incarnation).await {
+                Err(error @ incarnations::Error::Mismatch { .. }) => Err(io::Error::other(error)),
+                Ok(()) | Err(_) => Ok(response.into_body()),
+            }
+        }
         StatusCode::GONE => {
             (state.shared.on_removed)();
             // This member was removed. The pause delays the next attempt, which would get the same response.

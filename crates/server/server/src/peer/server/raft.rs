@@ -14,7 +14,7 @@ use crate::peer::codec::StreamKind;
 use crate::peer::first_member::{self, FirstMember};
 use crate::peer::protocol::{TO_HEADER, id_header};
 use crate::peer::transport::Transport;
-use crate::peer::{progress, snapshot};
+use crate::peer::{incarnations, progress, snapshot};
 
 /// Messages are split at 1 MiB, but a single entry can be as large as a client request.
 const MESSAGE_BYTES_MAX: usize = 512 * 1024 * 1024;
@@ -48,7 +48,9 @@ impl Transport {
 
         tracing::debug!(peer = format!("{from:x}"), stream = kind.path(), "attached a stream");
         link.set_active();
-        Ok(Response::new(link.queue(kind).attach().boxed_unsync()))
+        let mut response = Response::new(link.queue(kind).attach().boxed_unsync());
+        incarnations::set_own(self.client().identity().incarnation, response.headers_mut());
+        Ok(response)
     }
 
     pub(super) async fn receive_message(&self, request: Request<Incoming>) -> Result<Response, HttpError> {
