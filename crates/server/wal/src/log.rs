@@ -42,6 +42,7 @@ const MIN_PENDING_CAPACITY: usize = 1 << 20;
 const EVICTION_BYTES: u64 = 2 << 20;
 /// Zeros are written ahead of the records up to a multiple of this size, which cloud volumes count as one operation.
 const ZEROS_BYTES: usize = 256 << 10;
+static ZEROS: [u8; ZEROS_BYTES] = [0; ZEROS_BYTES];
 /// For a larger write, the zeros would cost more than the journal commit that they save.
 const SMALL_WRITE_BYTES: usize = 64 << 10;
 
@@ -492,11 +493,11 @@ impl<D: Disk> Wal<D> {
         let Segment { path, file } = self.segments.last().expect("a log has a segment");
         let len = file.len().map_err(Error::io("reading the length of", path))?;
         self.zeroed = self.offset.next_multiple_of(ZEROS_BYTES as u64);
-        let zeros = vec![0; self.zeroed.min(len).saturating_sub(self.offset) as usize];
+        let zeros = &ZEROS[..self.zeroed.min(len).saturating_sub(self.offset) as usize];
         if zeros.is_empty() {
             return Ok(());
         }
-        match file.write_all_at(&zeros, self.offset) {
+        match file.write_all_at(zeros, self.offset) {
             // A copy-on-write file system needs new space even for preallocated blocks.
             Err(error) if is_full(&error) => Ok(()),
             result => result.map_err(Error::io("writing", path)),

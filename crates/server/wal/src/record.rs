@@ -12,7 +12,7 @@ use bytes::{Buf, Bytes};
 use disk::File;
 use mutant::Bug;
 use prost::Message;
-use prost::encoding::{encode_varint, encoded_len_varint};
+use prost::encoding::encode_varint;
 
 use crate::names::parse_pair;
 use crate::{Error, sync_mark};
@@ -48,8 +48,8 @@ const MIN_MISSING: u64 = 3;
 #[derive(Debug, Default)]
 pub(crate) struct Encoder {
     crc: u32,
-    /// Buffer for one message, because the checksum precedes the data.
-    scratch: Vec<u8>,
+    /// The start of the last record, up to its data.
+    head: Vec<u8>,
     /// The sync mark for the next record.
     mark: Option<u64>,
 }
@@ -75,52 +75,56 @@ impl Encoder {
 
     /// Appends a record that contains `message`.
     pub fn message(&mut self, out: &mut Vec<u8>, kind: Kind, message: &impl Message) {
-        let mut scratch = std::mem::take(&mut self.scratch);
-        scratch.clear();
-        message.encode_raw(&mut scratch);
-        self.data(out, kind, &scratch);
-        self.scratch = scratch;
+        self.record(out, kind, Some(message.encoded_len()), |out| message.encode_raw(out));
     }
 
     pub fn data(&mut self, out: &mut Vec<u8>, kind: Kind, data: &[u8]) {
-        self.crc = disk::crc::append(self.crc, data);
-        let body = 1
-            + encoded_len_varint(kind as u64)
-            + 1
-            + encoded_len_varint(self.crc.into())
-            + 1
-            + encoded_len_varint(data.len() as u64)
-            + data.len();
-        self.frame(out, kind, body, Some(data));
+        self.record(out, kind, Some(data.len()), |out| out.extend_from_slice(data));
     }
 
     /// Appends the checksum record that starts a segment.
     pub fn crc(&mut self, out: &mut Vec<u8>) {
         self.mark = None;
-        let body = 1 + encoded_len_varint(Kind::Crc as u64) + 1 + encoded_len_varint(self.crc.into());
-        self.frame(out, Kind::Crc, body, None);
+        self.record(out, Kind::Crc, None, |_| {});
     }
 
-    fn frame(&mut self, out: &mut Vec<u8>, kind: Kind, body: usize, data: Option<&[u8]>) {
-        let mark = self.mark.take();
-        let body = body + mark.map_or(0, |mark| 1 + encoded_len_varint(mark));
-        out.extend_from_slice(&(body as u64 | padding_byte(body as u64) << 56).to_le_bytes());
+    /// The checksum precedes the data, and its length varies. The data is written behind room for the longest one, so
+    /// that it is moved for only one record in 16.
+    fn record(&mut self, out: &mut Vec<u8>, kind: Kind, len: Option<usize>, write: impl FnOnce(&mut Vec<u8>)) {
+        self.encode_head(kind, u32::MAX, len);
+        let room = out.len()..out.len() + self.head.len();
+        out.extend_from_slice(&self.head);
+        write(out);
+
+        self.crc = disk::crc::append(self.crc, &out[room.end..]);
+        self.encode_head(kind, self.crc, len);
+        self.mark = None;
+        out.splice(room, self.head.iter().copied());
+        let size = self.head.len() + len.unwrap_or(0);
+        out.resize(out.len() + size.next_multiple_of(8) - size, 0);
+    }
+
+    /// Encodes everything that precedes the data of a record.
+    fn encode_head(&mut self, kind: Kind, crc: u32, len: Option<usize>) {
+        let head = &mut self.head;
+        head.resize(8, 0);
         // The mark comes first, because a salvage expects the data at the end of the record.
-        if let Some(mark) = mark {
-            out.push(sync_mark::KEY);
-            encode_varint(mark, out);
+        if let Some(mark) = self.mark {
+            head.push(sync_mark::KEY);
+            encode_varint(mark, head);
         }
         // In proto2, type and crc are encoded even if they are zero.
-        out.push(0x08);
-        encode_varint(kind as u64, out);
-        out.push(0x10);
-        encode_varint(self.crc.into(), out);
-        if let Some(data) = data {
-            out.push(0x1a);
-            encode_varint(data.len() as u64, out);
-            out.extend_from_slice(data);
+        head.push(0x08);
+        encode_varint(kind as u64, head);
+        head.push(0x10);
+        encode_varint(crc.into(), head);
+        if let Some(len) = len {
+            head.push(0x1a);
+            encode_varint(len as u64, head);
         }
-        out.resize(out.len() + (8 - body % 8) % 8, 0);
+
+        let body = (head.len() - 8 + len.unwrap_or(0)) as u64;
+        head[..8].copy_from_slice(&(body | padding_byte(body) << 56).to_le_bytes());
     }
 }
 
