@@ -34,7 +34,7 @@ struct Lease {
     ttl: i64,
     /// The remaining TTL from a checkpoint in seconds; 0 if there is none.
     remaining_ttl: i64,
-    /// `None` if this member is not the primary.
+    /// This and `due` count only while this member is the primary.
     expiry: Option<Uptime>,
     /// When [`Lessor::expired`] looks at it next: at or before its expiry, or for another attempt to revoke it.
     /// `None` while it is in [`Lessor::overdue`].
@@ -42,8 +42,8 @@ struct Lease {
     keys: BTreeSet<Bytes>,
     /// The last entry that has tried to grant it, or 0 if it was loaded.
     granted_at: u64,
-    /// This leader has been asked to renew it.
-    is_renewed: bool,
+    /// The last [`Lessor::tenure`] in which this member was asked to renew it.
+    renewed_in: Option<u32>,
     /// This leader has computed a checkpoint for it, which may still be appended.
     awaits_checkpoint: bool,
 }
@@ -58,7 +58,7 @@ impl Lease {
             due: None,
             keys: BTreeSet::new(),
             granted_at: 0,
-            is_renewed: false,
+            renewed_in: None,
             awaits_checkpoint: false,
         }
     }
@@ -79,6 +79,8 @@ pub struct Lessor {
     config: LeaseConfig,
     leases: BTreeMap<i64, Lease>,
     primary: bool,
+    /// Counts the demotions, so that they need not visit the leases while requests wait for the next leader.
+    tenure: u32,
     /// `None` if this member does not lead.
     leadership: Option<Leadership>,
     unapplied: UnappliedEntries,
@@ -174,7 +176,7 @@ impl Lessor {
 
         // Otherwise the entries of revoked leases would take memory for as long as their TTL.
         if self.expiring.len() > 2 * self.leases.len() {
-            self.rebuild_expiring();
+            self.reschedule(|_, _| {});
         }
         Ok(())
     }
@@ -236,7 +238,7 @@ impl Lessor {
         Some(LeaseInfo {
             id,
             granted_ttl: lease.ttl,
-            expiry: lease.expiry,
+            expiry: lease.expiry.filter(|_| self.primary),
         })
     }
 
@@ -245,7 +247,7 @@ impl Lessor {
         let mut ids: Vec<(Uptime, i64)> = self
             .leases
             .iter()
-            .map(|(id, lease)| (lease.expiry.unwrap_or(Duration::MAX), *id))
+            .map(|(id, lease)| (lease.expiry.filter(|_| self.primary).unwrap_or(Duration::MAX), *id))
             .collect();
         ids.sort_unstable();
         ids.into_iter().map(|(_, id)| id).collect()
@@ -268,7 +270,7 @@ impl Lessor {
             };
         };
 
-        lease.is_renewed = true;
+        lease.renewed_in = Some(self.tenure);
         let is_stored =
             lease.remaining_ttl > 0 && (self.config.checkpoint || !mutant::planted(Bug::KeepCheckpointWithoutGate));
         let is_on_its_way = lease.awaits_checkpoint && !mutant::planted(Bug::RenewDespitePendingCheckpoint);
@@ -288,7 +290,7 @@ impl Lessor {
         };
 
         // Until this leader is promoted to primary, its leases have no expiry to extend.
-        let (Some(expiry), ttl) = (lease.expiry, lease.ttl) else {
+        let (Some(expiry), ttl) = (lease.expiry.filter(|_| self.primary), lease.ttl) else {
             return renewal;
         };
         // An expired lease is not revived, because its revocation may already be on its way.
@@ -336,8 +338,8 @@ impl Lessor {
     /// previous primary may have renewed it recently.
     pub fn promote(&mut self, extend: Duration, now: Uptime) {
         self.primary = true;
-        let config = self.config;
-        for (id, lease) in &mut self.leases {
+        let (config, mut checkpoints) = (self.config, Vec::new());
+        self.reschedule(|id, lease| {
             let is_shortened = mutant::planted(Bug::ShortenLeasesOfNewLeader);
             let lifetime = if is_shortened {
                 seconds(1)
@@ -345,13 +347,13 @@ impl Lessor {
                 lease.lifetime(&config)
             };
             lease.expiry = Some(now.saturating_add(extend).saturating_add(lifetime));
-            lease.due = lease.expiry;
+            (lease.due, lease.awaits_checkpoint) = (lease.expiry, false);
             if config.checkpoint && lifetime > config.checkpoint_interval {
-                self.checkpoints.insert((now + config.checkpoint_interval, *id));
+                checkpoints.push((now + config.checkpoint_interval, id));
             }
-        }
+        });
+        self.checkpoints = BTreeSet::from_iter(checkpoints);
         self.overdue = Overdue::default();
-        self.rebuild_expiring();
     }
 
     /// Shortens the leases to what the previous primary has left of them, counted from now. So the time in which nobody
@@ -360,33 +362,41 @@ impl Lessor {
     /// The caller must know that no other member has led in between, and that every applied grant was reported by
     /// [`Lessor::remove_unapplied`] or precedes `deadlines.applied`.
     pub fn inherit(&mut self, deadlines: &Deadlines, time_min: Duration, now: Uptime) {
-        let mut deadlines_left = deadlines.iter().peekable();
-        for (id, lease) in &mut self.leases {
-            while deadlines_left.next_if(|(other, _)| other < id).is_some() {}
-            let Some((_, remaining)) = deadlines_left.next_if(|(other, _)| other == id) else {
-                continue;
+        if !self.primary {
+            return;
+        }
+        let (tenure, mut deadlines_left) = (self.tenure, deadlines.iter().peekable());
+        self.reschedule(|id, lease| {
+            while deadlines_left.next_if(|(other, _)| *other < id).is_some() {}
+            let Some((_, remaining)) = deadlines_left.next_if(|(other, _)| *other == id) else {
+                return;
             };
             // Clients choose IDs, so a later grant is another lease.
             let is_other = lease.granted_at > deadlines.applied && !mutant::planted(Bug::UseDeadlinesOfReusedIds);
-            let is_renewed = lease.is_renewed && !mutant::planted(Bug::UseDeadlinesDespiteRenewal);
+            let is_renewed = lease.renewed_in == Some(tenure) && !mutant::planted(Bug::UseDeadlinesDespiteRenewal);
             if !is_other && !is_renewed {
                 let deadline = now.saturating_add(remaining.max(time_min));
                 lease.expiry = lease.expiry.map(|expiry| expiry.min(deadline));
                 lease.due = lease.due.map(|due| due.min(deadline));
             }
-        }
-        self.rebuild_expiring();
+        });
     }
 
-    fn rebuild_expiring(&mut self) {
-        let due = self.leases.iter().filter_map(|(id, lease)| Some((lease.due?, *id)));
-        self.expiring = due.map(Reverse).collect();
+    /// Updates all leases and builds `expiring` anew. That is one pass, because 100,000 leases exceed the CPU's caches.
+    fn reschedule(&mut self, mut update: impl FnMut(i64, &mut Lease)) {
+        let mut expiring = Vec::with_capacity(self.leases.len());
+        for (id, lease) in &mut self.leases {
+            update(*id, lease);
+            expiring.extend(lease.due.map(|due| Reverse((due, *id))));
+        }
+        self.expiring = expiring.into();
     }
 
     /// The remaining times, without a term or an index. There are none unless this member is the primary.
     pub fn deadlines(&self, now: Uptime) -> Deadlines {
         let mut deadlines = Deadlines::default();
-        for (id, expiry) in self.leases.iter().filter_map(|(id, lease)| Some((*id, lease.expiry?))) {
+        let leases = self.leases.iter().take_while(|_| self.primary);
+        for (id, expiry) in leases.filter_map(|(id, lease)| Some((*id, lease.expiry?))) {
             deadlines.push(id, expiry.saturating_sub(now));
         }
         deadlines
@@ -399,10 +409,7 @@ impl Lessor {
         self.expiring.clear();
         self.overdue = Overdue::default();
         self.checkpoints.clear();
-        for lease in self.leases.values_mut() {
-            (lease.expiry, lease.due) = (None, None);
-            (lease.is_renewed, lease.awaits_checkpoint) = (false, false);
-        }
+        self.tenure = self.tenure.wrapping_add(1);
     }
 
     /// Returns up to `limit` expired leases to revoke; owners take turns. Each is returned again after the retry

@@ -110,6 +110,13 @@ fn successor_shortens_only_the_leases_that_nobody_has_touched() {
     let remaining = [-1, 1, 2, 3, 4, 5].map(|id| new.info(id).unwrap().ttl_seconds(s(502)).unwrap());
     assert_eq!(remaining, [40, 99, 99, 99, 99, 1]);
     assert_eq!(new.expired(s(543), 10), [5, -1]);
+
+    // Neither its deadlines nor its renewals outlast its leadership.
+    new.demote();
+    assert!(new.deadlines(s(543)).is_empty() && new.info(1).unwrap().expiry.is_none());
+    new.promote(s(1), s(600));
+    new.inherit(&deadlines, s(1), s(600));
+    assert_eq!(new.info(1).unwrap().ttl_seconds(s(600)), Some(40));
 }
 
 #[test]
