@@ -9,8 +9,11 @@ pub const KEEP_ALIVE_PATH: &[u8] = b"/etcdserverpb.Lease/LeaseKeepAlive";
 const STATUS_PATH: &[u8] = b"/etcdserverpb.Maintenance/Status";
 
 /// How long a new connection waits if its calls would be refused. A client regards a server without a response to
-/// its preface as unavailable, so it uses its other endpoints meanwhile.
-pub(super) const ACCEPT_DELAY: Duration = Duration::from_millis(500);
+/// its preface as unavailable, so it uses its other endpoints meanwhile. It is random, or a process that pauses in the same rhythm would
+/// often accept the client just before its next pause.
+pub(super) fn accept_delay() -> Duration {
+    Duration::from_millis(rand::random_range(250..750))
+}
 
 /// The gRPC calls that a member refuses.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
