@@ -1,5 +1,7 @@
 //! Reads the memory limit of this process from its control group (cgroups(7)), and how much of it is in use.
 
+use std::fs::File;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
@@ -9,7 +11,7 @@ const UNLIMITED_FROM: u64 = 1 << 60;
 /// The lowest limit of the process's group and its visible ancestors, in bytes. It can change at any time.
 pub fn limit() -> Option<u64> {
     static FILES: LazyLock<Vec<PathBuf>> = LazyLock::new(|| {
-        let read = |path| std::fs::read_to_string(path).unwrap_or_default();
+        let read = |path: &str| read(path.as_ref()).unwrap_or_default();
         limit_files(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"))
     });
     lowest_limit(&FILES)
@@ -17,14 +19,21 @@ pub fn limit() -> Option<u64> {
 
 /// The memory of this process that the kernel cannot reclaim without swap, in bytes.
 pub fn anonymous_bytes() -> Option<u64> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let status = read(Path::new("/proc/self/status"))?;
     let field = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
     let kibibytes: u64 = field.split_whitespace().next()?.parse().ok()?;
     Some(kibibytes * 1024)
 }
 
+/// These files report no size, so `fs::read_to_string` needs many system calls, which an idle member would notice.
+fn read(path: &Path) -> Option<String> {
+    let mut text = String::with_capacity(4096);
+    File::open(path).ok()?.take(u64::MAX).read_to_string(&mut text).ok()?;
+    Some(text)
+}
+
 fn lowest_limit(files: &[PathBuf]) -> Option<u64> {
-    let limit = |file| std::fs::read_to_string(file).ok()?.trim().parse().ok();
+    let limit = |file: &PathBuf| read(file)?.trim().parse().ok();
     files
         .iter()
         .filter_map(limit)

@@ -29,8 +29,8 @@ use super::failures::Failures;
 use super::incarnations;
 use super::pool::ConnectionPool;
 use super::protocol::{
-    CLUSTER_ID_HEADER, FROM_HEADER, MIN_CLUSTER_VERSION, MIN_CLUSTER_VERSION_HEADER,
-    PEER_URLS_HEADER, PeerBody, SERVER_VERSION_HEADER, TO_HEADER, full_body, set_header,
+    CLUSTER_ID_HEADER, FROM_HEADER, MIN_CLUSTER_VERSION, MIN_CLUSTER_VERSION_HEADER, PEER_URLS_HEADER, PeerBody,
+    SERVER_VERSION_HEADER, TO_HEADER, full_body, set_header,
 };
 use crate::config::{Url, VERSION};
 use crate::tls::Tls;
