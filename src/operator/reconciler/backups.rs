@@ -390,13 +390,14 @@ async fn record(
 }
 
 /// See [`SourceCluster::earlier_search`](crate::backup::jobs::run::SourceCluster::earlier_search). The first backup of
-/// each day searches again, so that the result follows the store.
+/// each day searches again, so that the result follows the store. So does the one after a search that has failed.
 pub fn earlier_search(runtime: &impl BackupRuntime, backup: &EtcdBackup, cluster_id: ClusterId) -> Option<String> {
     let day = |time: Timestamp| time.0 / 86_400_000;
     let siblings = runtime.children(runtime.policy(backup)?.as_ref());
     let stored = siblings.iter().filter_map(|sibling| sibling.summary());
     let newest = stored.max_by_key(|sibling| sibling.completed)?;
     let is_comparable = day(newest.completed?) == day(runtime.now())
+        && !newest.rare().has_failed_search
         && newest.series.cluster_id == Some(cluster_id)
         && newest.series.spec.destination.is_same_place(&backup.spec.destination);
     is_comparable.then(|| newest.series.predecessor.clone().unwrap_or_default())

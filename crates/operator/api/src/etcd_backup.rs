@@ -204,8 +204,13 @@ pub const LOCKED_UNTIL: &str = "lockedUntil";
 pub const KEY_ID: &str = "encryptionKeyID";
 /// The `status.message` of an expired backup whose policy is suspended.
 pub const KEPT: &str = "it has expired, and is kept until its policy is resumed";
+/// The same while it waits for other backups to expire.
+pub const EXPIRED: &str = "it has expired, and will be deleted within hours: to keep it, raise the retention of its \
+                           policy, and then remove its annotation quorate.dev/prune";
 /// The entry of `status.artifact.store` that describes the backups of an earlier cluster in the same place.
 pub const PREDECESSOR: &str = "predecessor";
+/// The entry of `status.artifact.store` that is present if it is unknown whether there are such backups.
+pub const SEARCH_FAILED: &str = "searchFailed";
 /// The entry of `status.artifact.store` that lists the members whose hash differed from the snapshot's.
 pub const DISPUTED_BY: &str = "disputedBy";
 
@@ -271,14 +276,20 @@ impl EtcdBackup {
         self.annotation(CHECK).is_some() && self.annotation(CHECK) != self.checked_for().1
     }
 
-    /// Whether it is being deleted, and its stored object with it.
-    pub fn is_deleted_with_artifact(&self) -> bool {
-        self.metadata.deletion_timestamp.is_some() && self.spec.deletion_policy == DeletionPolicy::Delete
+    /// Whether its deletion waits for that of its stored object.
+    pub fn is_protected(&self) -> bool {
+        let mut finalizers = self.metadata.finalizers.iter().flatten();
+        finalizers.any(|name| name == crate::keys::STORED_OBJECT_FINALIZER)
     }
 
-    /// Whether its stored object is to be deleted, by retention or by a user.
+    /// Whether its stored object is to be deleted, by retention or by a user. If only the finalizers of others hold a
+    /// deleted backup, that has happened, or a user wants to keep the stored object.
     pub fn awaits_removal(&self) -> bool {
-        self.annotation(PRUNE).is_some() || self.is_deleted_with_artifact()
+        let is_expired = self.annotation(PRUNE).is_some();
+        match self.metadata.deletion_timestamp {
+            Some(_) => self.is_protected() && (is_expired || self.spec.deletion_policy == DeletionPolicy::Delete),
+            None => is_expired,
+        }
     }
 
     /// Why an unusable backup cannot be restored, as a condition reason.

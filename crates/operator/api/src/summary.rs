@@ -4,7 +4,9 @@
 //! 1. [`BackupView`] gives the same answers for an object and for its [`Entry`].
 //! 2. A summary cannot be written back. Whoever changes a backup reads its object first.
 
-use crate::etcd_backup::{ALL_CHECKED_AT, BackupPhase, KEPT, KEY_ID, LOCKED_UNTIL, NEXT_CHECK_AT, PRUNE};
+use crate::etcd_backup::{
+    ALL_CHECKED_AT, BackupPhase, EXPIRED, KEPT, KEY_ID, LOCKED_UNTIL, NEXT_CHECK_AT, PRUNE, SEARCH_FAILED,
+};
 use crate::keys::SCHEDULED_BY_LABEL;
 use crate::schedule::parse_rfc3339;
 use crate::status::{ConditionReason, ConditionStatus, ConditionType};
@@ -137,14 +139,17 @@ pub struct Series {
 pub struct Rare {
     /// Retention no longer keeps it.
     pub is_expired: bool,
-    /// See [`EtcdBackup::is_deleted_with_artifact`].
+    /// Its object is being deleted.
     pub is_deleted: bool,
+    awaits_removal: bool,
     /// It awaits a requested check, or a deletion that leaves its stored object.
     pub has_request: bool,
-    /// Its status has the message [`KEPT`].
-    pub is_reported_as_kept: bool,
+    /// The message of its status, if that is [`KEPT`] or [`EXPIRED`].
+    pub notice: Option<&'static str>,
     /// Its last check had no result.
     pub is_unchecked: bool,
+    /// See [`SEARCH_FAILED`].
+    pub has_failed_search: bool,
     members_differed: bool,
     /// The failed attempts at its removal, and the time of the last one.
     pub failures: u32,
@@ -278,16 +283,19 @@ impl Rare {
         let time = |entry| parse_rfc3339(object.artifact_entry(entry)?);
         let retry = object.condition(ConditionType::Ready);
         let retry = retry.filter(|ready| ready.reason == ConditionReason::Retrying);
+        let message = object.status.as_ref().and_then(|status| status.message.as_deref());
         let is_expired = object.annotation(PRUNE).is_some();
-        let is_deleting = object.metadata.deletion_timestamp.is_some();
+        let (is_deleted, awaits_removal) = (object.metadata.deletion_timestamp.is_some(), object.awaits_removal());
         Rare {
             is_expired,
-            is_deleted: object.is_deleted_with_artifact() || (is_expired && is_deleting),
-            has_request: !object.awaits_removal() && (is_deleting || object.awaits_check()),
-            is_reported_as_kept: (object.status.iter()).any(|status| status.message.as_deref() == Some(KEPT)),
+            is_deleted,
+            awaits_removal,
+            has_request: !awaits_removal && (is_deleted || object.awaits_check()),
+            notice: [KEPT, EXPIRED].into_iter().find(|notice| message == Some(notice)),
             is_unchecked: object
                 .condition(ConditionType::Restorable)
                 .is_some_and(|check| check.status() == ConditionStatus::Unknown),
+            has_failed_search: object.artifact_entry(SEARCH_FAILED).is_some(),
             members_differed: run.members_differed,
             failures: run.failures,
             failed_at: retry.and_then(|retry| parse_rfc3339(&retry.last_transition_time)),
@@ -320,7 +328,7 @@ impl Summary {
 
     /// See [`EtcdBackup::awaits_removal`].
     pub fn awaits_removal(&self) -> bool {
-        self.rare().is_expired || self.rare().is_deleted
+        self.rare().awaits_removal
     }
 
     /// See [`BackupView::settings`].

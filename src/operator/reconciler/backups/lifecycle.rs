@@ -102,15 +102,9 @@ pub fn decide(object: &EtcdBackup, job: Option<&Job>, key_version: &str, now: Ti
         };
     };
 
-    let is_protected = object
-        .metadata
-        .finalizers
-        .iter()
-        .flatten()
-        .any(|name| name == STORED_OBJECT_FINALIZER);
     match attempt.purpose {
         // The finalizer is added before anything is stored, so that a deletion cannot leave the artifact behind.
-        Purpose::Take if deletes_artifact && !is_protected => Next::Protect,
+        Purpose::Take if deletes_artifact && !object.is_protected() => Next::Protect,
         // The phase shows that a job has started, but that job is gone.
         Purpose::Take if object.phase() != BackupPhase::Pending => Next::Record(
             attempt,
@@ -578,7 +572,11 @@ mod tests {
             object
         };
         assert_eq!(decide(&deleted(""), None, NOW), Next::Release);
-        assert_eq!(decide(&deleted(", deletionPolicy: Delete"), None, NOW), Next::Done);
+        let mut held = deleted(", deletionPolicy: Delete");
+        held.metadata.finalizers = Some(vec!["example.com/hold".to_owned()]);
+        assert_eq!(decide(&held, None, NOW), Next::Release);
+        held.metadata.finalizers = Some(vec![STORED_OBJECT_FINALIZER.to_owned()]);
+        assert_eq!(decide(&held, None, NOW), Next::Done);
 
         let mut failed = backup("", "{phase: Failed}");
         annotate(&mut failed, PRUNE);

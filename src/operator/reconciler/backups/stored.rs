@@ -6,7 +6,8 @@
 //!
 //! Invariants:
 //! 1. A group has one check and one removal at a time. A stale cache may add another, which repeats the same work.
-//! 2. A backup enters a removal only after its object was read again, and still awaits that.
+//! 2. A backup enters a removal only after its object was read again, and still awaits that. A removal that has not
+//!    started is withdrawn once that changes.
 //! 3. Retention starts no removal while the backup's policy is suspended.
 //! 4. A job is deleted only after its results are recorded.
 
@@ -17,7 +18,6 @@ use super::{
     Admission, Attempt, BackupRuntime, Job, JobState, Obstacle, Purpose, REQUEUE_REJECTED, REQUEUE_WAITING, RESYNC,
     obstacle, publish, report_blocked,
 };
-use crate::api::etcd_backup::KEPT;
 use crate::api::status::ConditionReason;
 use crate::api::summary::{BackupView, Entry, Series, Summarizer, Summary};
 use crate::api::{EtcdBackup, convert};
@@ -110,17 +110,18 @@ async fn unchanged(runtime: &impl BackupRuntime, member: &Summary) -> Result<Opt
 }
 
 async fn remove(runtime: &impl BackupRuntime, group: &Group<'_>) -> Result<Duration, Error> {
-    for member in group.kept().filter(|member| !member.rare().is_reported_as_kept) {
+    let due = group.removal(runtime.now());
+    for (member, notice) in group.changed_notices(due.is_err()) {
         if let Some(object) = unchanged(runtime, member).await? {
             let mut status = object.status.clone().unwrap_or_default();
             // No pod is waited for any more.
             (status.conditions).retain(|known| known.reason != ConditionReason::PodBlocked);
-            status.message = Some(KEPT.to_owned());
+            status.message = notice.map(str::to_owned);
             publish(runtime, &object, status, None).await?;
         }
     }
 
-    let due = match group.removal(runtime.now()) {
+    let due = match due {
         Ok(due) => due,
         Err(pause) => return Ok(pause),
     };
@@ -200,8 +201,8 @@ async fn follow(
             true
         }
         JobState::Outdated | JobState::Stranded => true,
-        // A user may have suspended the policy to keep these backups. A running removal is not interrupted, because
-        // that would leave half a backup.
+        // A user may have suspended the policy or removed a finalizer to keep a backup. A running removal is not
+        // interrupted, because that would leave half a backup.
         JobState::Starting | JobState::Blocked(_) if is_withdrawn() => true,
         JobState::Blocked(why) if first.pod_problem() != Some(why) => {
             report_blocked(runtime, first, job.attempt.purpose, why).await?;

@@ -296,8 +296,11 @@ pub async fn take(
                     find_predecessor(&job.location, &manifest, source.earlier_search.as_deref()),
                 );
                 outcome.status.conditions.extend(listed);
-                if let Some((artifact, found)) = outcome.status.artifact.as_mut().zip(predecessor) {
-                    artifact.store.insert(spec::PREDECESSOR.to_owned(), found);
+                if let Some(artifact) = &mut outcome.status.artifact {
+                    artifact.store.extend(match predecessor {
+                        Some(found) => (!found.is_empty()).then(|| (spec::PREDECESSOR.to_owned(), found)),
+                        None => Some((spec::SEARCH_FAILED.to_owned(), "true".to_owned())),
+                    });
                 }
                 break;
             }
@@ -313,25 +316,22 @@ pub async fn take(
     outcome
 }
 
-/// Searches the directory of a new backup. The backup is complete,
-/// so a failure is only logged: the condition `Listed` reports it. `earlier` is [`SourceCluster::earlier_search`].
+/// Searches the directory of a new backup. The result is empty if there is no earlier cluster, and `None` if that is
+/// unknown. The backup is complete, so a failure is only logged. `earlier` is [`SourceCluster::earlier_search`].
 async fn find_predecessor(location: &StoreLocation, backup: &Manifest, earlier: Option<&str>) -> Option<String> {
     if location.key.is_some() || backup.cluster_uid.is_none() {
-        return None;
+        return Some(String::new());
     }
     let mut listing = Listing::beside(location, &backup.artifact);
     listing.is_sample = earlier.is_some();
     let result = tokio::time::timeout(SEARCH_TIMEOUT, listing.refresh()).await;
-    let earlier = earlier.filter(|found| !found.is_empty()).map(str::to_owned);
     match result.unwrap_or(Err(Error::Timeout(SEARCH_TIMEOUT))) {
         // A sample does not show the lineages.
-        Ok(()) if listing.skipped > 0 => earlier,
-        Ok(()) => catalog::predecessor(&listing.contents, backup),
-        Err(error) => {
-            tracing::warn!(%error, "cannot search the store for backups of an earlier cluster");
-            earlier
-        }
+        Ok(()) if listing.skipped > 0 => {}
+        Ok(()) => return Some(catalog::predecessor(&listing.contents, backup).unwrap_or_default()),
+        Err(error) => tracing::warn!(%error, "cannot search the store for backups of an earlier cluster"),
     }
+    earlier.map(str::to_owned)
 }
 
 fn mark_completed(status: &mut EtcdBackupStatus, manifest: &Manifest, uri: String) {

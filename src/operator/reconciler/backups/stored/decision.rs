@@ -4,7 +4,7 @@
 //! 1. Every check looks for every usable backup and its encryption key, and reads the one that a restore would take.
 //! 2. Every backup is read in its turn: the sample starts with those that were checked longest ago.
 
-use crate::api::etcd_backup::BackupPhase;
+use crate::api::etcd_backup::{BackupPhase, EXPIRED, KEPT};
 use crate::api::status::ConditionReason;
 use crate::api::summary::Summary;
 use crate::backup::jobs::batch::{Action, Batch, Item};
@@ -56,7 +56,8 @@ fn checked(member: &Summary) -> Timestamp {
 
 impl<'a> Group<'a> {
     fn remaining(&self) -> impl Iterator<Item = &'a Summary> + Clone {
-        self.members.iter().copied().filter(|member| !member.awaits_removal())
+        let remains = |member: &&Summary| !member.rare().is_expired && !member.rare().is_deleted;
+        self.members.iter().copied().filter(remains)
     }
 
     /// The first backup of a check.
@@ -108,24 +109,40 @@ impl<'a> Group<'a> {
         Batch { items }
     }
 
+    /// Expired backups stay while the policy is suspended. A user's own deletion does not wait.
     fn is_kept(&self, member: &Summary) -> bool {
         self.is_suspended && member.rare().is_expired && !member.rare().is_deleted
     }
 
-    /// The expired backups that stay while the policy is suspended. A user's own deletion does not wait.
-    pub fn kept(&self) -> impl Iterator<Item = &'a Summary> {
-        self.members.iter().copied().filter(|member| self.is_kept(member))
+    /// The backups whose status must say why they are still there, or must no longer say so. `is_waiting` unless a
+    /// removal is due.
+    pub fn changed_notices(&self, is_waiting: bool) -> impl Iterator<Item = (&'a Summary, Option<&'static str>)> {
+        self.members.iter().copied().filter_map(move |member| {
+            let notice = match member.rare() {
+                _ if self.is_kept(member) => Some(KEPT),
+                rare if !rare.is_expired => None,
+                // A defect, or the cause of a failed removal, says more.
+                rare if is_waiting && rare.failed_at.is_none() && rare.defect.is_none() => Some(EXPIRED),
+                rare => rare.notice,
+            };
+            (notice != member.rare().notice).then_some((member, notice))
+        })
     }
 
+    fn to_remove(&self) -> impl Iterator<Item = &'a Summary> {
+        let all = self.members.iter().copied();
+        all.filter(|member| member.awaits_removal() && !self.is_kept(member))
+    }
+
+    /// Whether the batch would remove a backup that no longer awaits that. One whose object is gone does not.
     pub fn keeps_any(&self, batch: &Batch) -> bool {
-        let kept = BTreeSet::from_iter(self.kept().map(Summary::key));
-        (batch.items.iter()).any(|item| item.action == Action::Remove && kept.contains(&item.key))
+        let due = BTreeSet::from_iter(self.to_remove().map(Summary::key));
+        (batch.items.iter()).any(|item| item.action == Action::Remove && !due.contains(&item.key))
     }
 
     /// The backups to remove now, of which there is at least one, or else the time until that may change.
     pub fn removal(&self, now: Timestamp) -> Result<Vec<&'a Summary>, Duration> {
-        let all = self.members.iter().copied();
-        let waiting = Vec::from_iter(all.filter(|member| member.awaits_removal() && !self.is_kept(member)));
+        let waiting = Vec::from_iter(self.to_remove());
 
         // Failures mostly have one cause, so they are retried together, after the pause of the last one.
         let own_retry = |member: &Summary| {
@@ -303,8 +320,49 @@ mod tests {
         assert!(ask(&objects, true, |group| group.keeps_any(&queued)));
 
         objects[0].metadata.deletion_timestamp = serde_json::from_value(rfc3339(now).into()).unwrap();
+        objects[0].metadata.finalizers = Some(vec![lifecycle::STORED_OBJECT_FINALIZER.to_owned()]);
         assert_eq!(removed(&objects, true, now), Ok(1));
         assert!(!ask(&objects, true, |group| group.keeps_any(&queued)));
+    }
+
+    #[test]
+    fn status_says_why_an_expired_backup_is_still_there() {
+        let mut objects = hourly(3);
+        expire(&mut objects[..1]);
+        objects[1].status.as_mut().unwrap().message = Some(EXPIRED.to_owned());
+        let notices = |is_suspended, is_waiting| {
+            ask(&objects, is_suspended, |group| {
+                Vec::from_iter(
+                    group
+                        .changed_notices(is_waiting)
+                        .map(|(member, notice)| (member.revision, notice)),
+                )
+            })
+        };
+        assert_eq!(notices(false, true), [(1, Some(EXPIRED)), (2, None)]);
+        assert_eq!(notices(true, true), [(1, Some(KEPT)), (2, None)]);
+        assert_eq!(notices(false, false), [(2, None)]);
+    }
+
+    #[test]
+    fn waiting_removal_is_withdrawn_once_any_backup_is_to_stay() {
+        let (mut objects, now) = (hourly(3), Timestamp(3 * HOUR));
+        expire(&mut objects[..2]);
+        let queued = ask(&objects, false, |group| Batch {
+            items: Vec::from_iter(group.to_remove().map(|member| item(member, Action::Remove))),
+        });
+        let is_withdrawn = |objects: &[EtcdBackup]| ask(objects, false, |group| group.keeps_any(&queued));
+        assert!(!is_withdrawn(&objects));
+        assert!(is_withdrawn(&objects[1..]), "its object is gone");
+        assert!(
+            is_withdrawn(&[&objects[..1], &hourly(3)[1..]].concat()),
+            "it is no longer expired"
+        );
+
+        objects[1].metadata.deletion_timestamp = serde_json::from_value(rfc3339(now).into()).unwrap();
+        objects[1].metadata.finalizers = Some(vec!["example.com/hold".to_owned()]);
+        assert!(is_withdrawn(&objects));
+        assert_eq!(removed(&objects, false, now), Ok(1));
     }
 
     #[test]
