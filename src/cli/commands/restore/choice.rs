@@ -186,9 +186,12 @@ impl Chooser<'_> {
         request: &Request,
         by_status: Refusal,
     ) -> anyhow::Result<Resolution> {
-        // On Kubernetes, reading a store starts a pod, which a dry run must not do.
-        if self.options.change.dry_run || all.stores.known.is_empty() {
+        if all.stores.known.is_empty() {
             return Err(by_status.into());
+        }
+        // On Kubernetes, reading a store starts a pod, which a dry run must not do.
+        if self.options.change.dry_run {
+            bail!("{by_status}\nWithout --dry-run, the stores are searched too.");
         }
 
         let survey = async |store: &KnownStore| {

@@ -328,7 +328,10 @@ async fn find_predecessor(location: &StoreLocation, backup: &Manifest, earlier: 
     match result.unwrap_or(Err(Error::Timeout(SEARCH_TIMEOUT))) {
         // A sample does not show the lineages.
         Ok(()) if listing.skipped > 0 => {}
-        Ok(()) => return Some(catalog::predecessor(&listing.contents, backup).unwrap_or_default()),
+        Ok(()) => match (catalog::predecessor(&listing.contents, backup), listing.incomplete) {
+            (None, Some(error)) => tracing::warn!(%error, "cannot read all backups to search for an earlier cluster"),
+            (found, _) => return Some(found.unwrap_or_default()),
+        },
         Err(error) => tracing::warn!(%error, "cannot search the store for backups of an earlier cluster"),
     }
     earlier.map(str::to_owned)
@@ -445,5 +448,34 @@ fn condition(kind: ConditionType, is_true: bool, reason: ConditionReason, messag
         message: message.into(),
         last_transition_time: now.into(),
         observed_generation: None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::jobs::pod::MountedSecrets;
+    use crate::storage::location::StoreContext;
+
+    #[tokio::test]
+    async fn search_has_no_result_unless_it_has_read_every_manifest() {
+        let volume = tempfile::tempdir().unwrap();
+        let store = serde_yaml::from_str("pvc: {claimName: c}").unwrap();
+        let secrets = MountedSecrets(volume.path().into());
+        let location = StoreLocation::open(&store, &secrets, StoreContext::Pod(volume.path())).unwrap();
+        let backup = serde_json::json!({
+            "format": 1, "backup": "new", "cluster": "db", "clusterID": "b", "clusterUID": "b", "memberID": "1",
+            "etcdVersion": "3.7.3", "revision": 1, "raftTerm": 1, "keys": 1, "hash": 1, "compactRevision": -1,
+            "snapshotBytes": 1, "snapshotSha256": "", "artifact": "db/new.db", "artifactBytes": 1, "artifactSha256": "",
+            "compression": "none", "takenAt": "2026-03-01T00:00:00Z",
+        });
+        let backup = serde_json::from_value(backup).unwrap();
+        assert_eq!(find_predecessor(&location, &backup, None).await.as_deref(), Some(""));
+
+        std::fs::create_dir(volume.path().join("db")).unwrap();
+        std::os::unix::fs::symlink("nowhere", volume.path().join("db/old.db.manifest.json")).unwrap();
+        assert_eq!(find_predecessor(&location, &backup, None).await, None);
+        let with_earlier = find_predecessor(&location, &backup, Some("one")).await;
+        assert_eq!(with_earlier.as_deref(), Some("one"));
     }
 }
