@@ -35,10 +35,10 @@ const _: () = assert!(
     "a sync of one operation measures only the latency"
 );
 
-/// Whether reads of this size and duration show a slow disk.
+/// Whether reads of this size and duration show a slow disk. The margin is for a busy CPU, which delays them too.
 pub fn is_slow(bytes: u64, time: Duration) -> bool {
     let pieces = bytes as f64 / (SAVED_OPERATIONS * OPERATION_BYTES) as f64;
-    time > DELAY.mul_f64(pieces.max(1.0))
+    time > DELAY.mul_f64(1.2 * pieces.max(1.0))
 }
 
 /// The pause of a writer that leaves the disk to the log. A volume serves its saved operations at once, so a wait
@@ -129,6 +129,7 @@ mod tests {
             (512, &[&[1, 1]], "unknown"),
             (512, &[&[1, 1, 1]], "fast"),
             (512, &[&[200, 1, 6, 7, 10, 8, 7, 30, 2]], "unknown"),
+            (512, &[&[11, 11, 11]], "fast"),
             (512, &[&[20, 20]], "rests"),
             (10, &[&[20, 20]], "rests"),
             (2048, &[&[20, 20, 20]], "fast"),
