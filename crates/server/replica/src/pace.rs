@@ -13,7 +13,7 @@ pub const OPERATION_BYTES: u64 = 256 << 10;
 pub const SAVED_OPERATIONS: u64 = 2;
 /// The most operations that are left to a disk that seems fast, because its burst credits can run out at any time.
 pub const BURST_OPERATIONS: u64 = 64;
-/// For how long a piece of work may delay the log. A disk that needs longer for the smallest piece is slow.
+/// For how long a piece of work may delay the log. [`is_slow`] judges a disk by it.
 pub const DELAY: Duration = Duration::from_millis(10);
 /// The same for work that falls behind. `DELAY` doubles for each [`BACKLOG_STEP_BYTES`] of changes that wait.
 pub const DELAY_MAX: Duration = Duration::from_millis(250);

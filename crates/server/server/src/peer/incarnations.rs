@@ -5,8 +5,8 @@
 //! Invariants:
 //! - Incarnations are sent in headers of their own, which Go members neither send nor read: a request without them is
 //!   not checked.
-//! - A peer's incarnation is on disk before the peer's first request is accepted, or its stream is read. It is deleted
-//!   when the member is removed, since member IDs are never reused.
+//! - A peer's incarnation is on disk before the peer's first request is accepted. It is also saved before the peer's
+//!   stream is read, unless that write fails. It is deleted when the member is removed, since member IDs are never reused.
 //! - A mismatch is always reported with status 412: 410 and 403 would make a Go member shut down.
 //! - A directory that already held a log when it was named is "adopted": it came from etcd, or from a copy without the
 //!   name. It has not lost data, so its new name replaces the old one. A restored snapshot is not adopted: it has

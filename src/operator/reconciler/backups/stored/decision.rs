@@ -134,7 +134,7 @@ impl<'a> Group<'a> {
         all.filter(|member| member.awaits_removal() && !self.is_kept(member))
     }
 
-    /// Whether the batch would remove a backup that no longer awaits that. One whose object is gone does not.
+    /// Whether the batch would remove a backup that is no longer due for removal, or whose object is gone.
     pub fn keeps_any(&self, batch: &Batch) -> bool {
         let due = BTreeSet::from_iter(self.to_remove().map(Summary::key));
         (batch.items.iter()).any(|item| item.action == Action::Remove && !due.contains(&item.key))

@@ -9,8 +9,8 @@ pub const KEEP_ALIVE_PATH: &[u8] = b"/etcdserverpb.Lease/LeaseKeepAlive";
 const STATUS_PATH: &[u8] = b"/etcdserverpb.Maintenance/Status";
 
 /// How long a new connection waits if its calls would be refused. A client regards a server without a response to
-/// its preface as unavailable, so it uses its other endpoints meanwhile. It is random, or a process that pauses in the same rhythm would
-/// often accept the client just before its next pause.
+/// its preface as unavailable, so it uses its other endpoints meanwhile. The jitter keeps the delay from
+/// synchronizing with periodic pauses of this process, such as CPU throttling.
 pub(super) fn accept_delay() -> Duration {
     Duration::from_millis(rand::random_range(250..750))
 }
