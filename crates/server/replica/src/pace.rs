@@ -13,8 +13,10 @@ pub const OPERATION_BYTES: u64 = 256 << 10;
 pub const SAVED_OPERATIONS: u64 = 2;
 /// The most operations that are left to a disk that seems fast, because its burst credits can run out at any time.
 pub const BURST_OPERATIONS: u64 = 64;
-/// For how long a piece of work may delay the log. [`is_slow`] judges a disk by it.
+/// For how long a piece of work may delay the log.
 pub const DELAY: Duration = Duration::from_millis(10);
+/// A disk is slow if a piece takes longer to read. The margin over `DELAY` is for a busy CPU, which delays reads too.
+const SLOW_READ: Duration = Duration::from_millis(12);
 /// The same for work that falls behind. `DELAY` doubles for each [`BACKLOG_STEP_BYTES`] of changes that wait.
 pub const DELAY_MAX: Duration = Duration::from_millis(250);
 pub const BACKLOG_STEP_BYTES: usize = 3 << 20;
@@ -35,10 +37,10 @@ const _: () = assert!(
     "a sync of one operation measures only the latency"
 );
 
-/// Whether reads of this size and duration show a slow disk. The margin is for a busy CPU, which delays them too.
+/// Whether reads of this size and duration show a slow disk.
 pub fn is_slow(bytes: u64, time: Duration) -> bool {
     let pieces = bytes as f64 / (SAVED_OPERATIONS * OPERATION_BYTES) as f64;
-    time > DELAY.mul_f64(1.2 * pieces.max(1.0))
+    time > SLOW_READ.mul_f64(pieces.max(1.0))
 }
 
 /// The pause of a writer that leaves the disk to the log. A volume serves its saved operations at once, so a wait

@@ -209,3 +209,18 @@ fn nobody_sends_clients_away_after_a_partition_of_all() {
         assert_eq!((condition.sickness, condition.clients_elsewhere.len()), (None, 0));
     }
 }
+
+#[test]
+fn sick_member_that_misses_reports_keeps_sending_clients_to_its_leader() {
+    let (mut world, leader, followers) = cluster(|_| {});
+    world.feed(leader, Input::Clients(vec![7]));
+    write_with_slow_logs(&mut world, leader, &followers[..1], 8);
+
+    // Heartbeats have a stream of their own.
+    world.drops = |message| MessageType::try_from(message.r#type).is_err();
+    world.ticks(60);
+    let condition = world.node(followers[0]).replica.condition();
+    assert!(condition.sickness.is_some() && condition.clients_elsewhere == [7].into());
+    world.ticks(60);
+    assert_eq!(sickness(&mut world, followers[0]), None);
+}

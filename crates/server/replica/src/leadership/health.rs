@@ -134,6 +134,7 @@ impl Health {
         for (id, _) in node.progress().filter(|(id, _)| *id > node.id()) {
             if ends_period || self.peers.get(&id).is_some_and(|peer| peer.is_suspect(period, now)) {
                 out.messages.push(self.report(id, now.as_micros() as u64, node, now));
+                self.peers.entry(id).and_modify(|peer| peer.note_request(now));
             }
         }
         Ok(())
@@ -169,16 +170,17 @@ impl Health {
                 (self.condition.sickness, self.doubt) = (Some(*sickness), 2 * CONFIRMATIONS)
             }
             Some(_) => self.doubt = 1,
-            None if table.is_well_without(node.id()) => self.doubt = self.doubt.saturating_sub(1),
-            None => self.doubt = 0,
+            None if table.has_no_majority_without(node.id()) => self.doubt = 0,
+            None => self.doubt = self.doubt.saturating_sub(1),
         }
         self.condition.sickness.take_if(|_| self.doubt == 0);
         let far = (CONFIRMATIONS * period).as_micros() as u64;
         self.condition.is_far_behind = self.condition.sickness.is_some() && self.row.lag >= Some(far);
-        // Without a leader, this member can serve nobody, so a peer that is not heard any more counts with its last report.
+        // A peer that is not heard any more counts with its last report if it leads, which its heartbeats show. Without
+        // a leader, all do, because this member can serve nobody.
         let is_useful = self.condition.sickness.is_some() && self.config.avoids_sick_members;
         let is_well = |id: &u64| {
-            let is_known = table.rows.contains_key(id) || node.leader() == raft::NONE;
+            let is_known = table.rows.contains_key(id) || [*id, raft::NONE].contains(&node.leader());
             is_known && table.voters.contains(id) && !diagnosis.sick.contains_key(id)
         };
         let well = self.peers.iter().filter(|(id, _)| is_useful && is_well(id));

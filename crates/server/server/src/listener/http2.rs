@@ -90,7 +90,7 @@ where
     // Without a response to its preface, the client uses its other endpoints meanwhile.
     let was_sent_away = calls.as_ref().is_some_and(|calls| calls.was_sent_away());
     if was_sent_away || matches!(current_refusal(), Refusal::AllButRenewals { .. }) {
-        tokio::time::sleep(refusal::accept_delay()).await;
+        refusal::delay_connection().await;
     }
     let refusal = current_refusal();
     if refusal == Refusal::Everything {

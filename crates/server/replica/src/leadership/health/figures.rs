@@ -21,6 +21,8 @@ pub(super) struct Figures {
     /// An entry that is committed and not applied here, and since when that is known.
     awaited: Option<(u64, Uptime)>,
     has_caught_up: bool,
+    /// As of the last period.
+    leader: u64,
 }
 
 /// What a tick has to report.
@@ -70,6 +72,10 @@ impl Figures {
 
     /// Ends a period, and returns the figures without the links.
     pub fn row(&mut self, leader: u64) -> Row {
+        // A leader with bad links makes its followers lag, which must not count against them under its successor.
+        if std::mem::replace(&mut self.leader, leader) != leader {
+            self.lag = Gauge::default();
+        }
         for gauge in [&mut self.sync, &mut self.pause, &mut self.lag] {
             gauge.start_period();
         }
@@ -82,5 +88,20 @@ impl Figures {
             is_catching_up: leader != raft::NONE && !self.has_caught_up,
             ..Row::default()
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lag_under_an_earlier_leader_is_forgotten() {
+        let mut figures = Figures::default();
+        let lags = [1, 1, 1, 1, 2, 2, 2, 2].map(|leader| {
+            figures.lag.record(Duration::from_secs(2));
+            figures.row(leader).lag.is_some()
+        });
+        assert_eq!(lags, [false, false, false, true, false, false, false, true]);
     }
 }

@@ -58,6 +58,8 @@ pub(super) struct Peer {
     usual: Option<u64>,
     /// The last round trip that was long.
     late_at: Option<Uptime>,
+    /// The first request since the last response.
+    waits_since: Option<Uptime>,
 }
 
 impl Peer {
@@ -75,15 +77,29 @@ impl Peer {
         if is_response {
             let time = now.saturating_sub(Duration::from_micros(report.requested_at));
             self.round_trips.record(time);
-            let link = Link {
-                longest: time.as_micros() as u64,
-                usual: self.usual.unwrap_or(u64::MAX),
-                ..Link::default()
-            };
-            if link.is_bad(period) {
+            self.waits_since = None;
+            if self.is_late(time, period) {
                 self.late_at = Some(now);
             }
         }
+    }
+
+    pub fn note_request(&mut self, now: Uptime) {
+        self.waits_since.get_or_insert(now);
+    }
+
+    fn is_late(&self, round_trip: Duration, period: Duration) -> bool {
+        let link = Link {
+            longest: round_trip.as_micros() as u64,
+            usual: self.usual.unwrap_or(u64::MAX),
+            ..Link::default()
+        };
+        link.is_bad(period)
+    }
+
+    /// Whether a response was late shortly before this time.
+    fn was_late(&self, before: Uptime, period: Duration) -> bool {
+        self.late_at.is_some_and(|at| before < at + CONFIRMATIONS * period)
     }
 
     pub fn is_heard(&self, period: Duration, now: Uptime) -> bool {
@@ -94,13 +110,20 @@ impl Peer {
     /// Whether requests should be more frequent, because a single one in a period would miss most losses.
     pub fn is_suspect(&self, period: Duration, now: Uptime) -> bool {
         let has_slow_link = self.row.links.values().any(|link| !link.is_lost && link.is_bad(period));
-        let was_late = self.late_at.is_some_and(|at| now < at + CONFIRMATIONS * period);
-        (has_slow_link || was_late) && self.is_heard(period, now)
+        (has_slow_link || self.was_late(now, period)) && self.is_heard(period, now)
     }
 
     /// Ends a period, and returns the figures of the link. `own_id` finds them in the requester's row.
     pub fn link(&mut self, own_id: u64, is_requester: bool, period: Duration, now: Uptime) -> Option<Link> {
+        // TCP stalls for seconds on a link that loses packets. Without this sample, the worst periods would have none.
+        // It takes an earlier delay too, because a peer that freezes once says nothing about the link.
+        let stalled_since = self.waits_since.filter(|since| self.was_late(*since, period));
+        let waited = stalled_since.map(|since| now.saturating_sub(since));
+        if let Some(waited) = waited.filter(|waited| self.is_late(*waited, period)) {
+            self.round_trips.record(waited);
+        }
         self.round_trips.start_period();
+
         if !self.is_heard(period, now) {
             let is_lost = true;
             return (!self.row.is_catching_up).then(|| Link {
@@ -132,4 +155,34 @@ impl Peer {
 
 pub(super) fn clients_of<'a>(peers: impl Iterator<Item = &'a Peer>) -> BTreeSet<u64> {
     peers.flat_map(|peer| peer.clients.ids.iter().copied()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whether the link is bad after responses with these round trips in milliseconds, and two periods without any.
+    fn is_bad_after(round_trips: &[u64]) -> bool {
+        let (period, mut peer, mut now) = (Duration::from_secs(1), Peer::default(), Uptime::ZERO);
+        let mut link = None;
+        for round_trip in round_trips.iter().map(Some).chain([None; 2]) {
+            peer.note_request(now);
+            if let Some(millis) = round_trip {
+                let report = Report {
+                    requested_at: now.as_micros() as u64,
+                    ..Report::default()
+                };
+                peer.receive(report, true, period, now + Duration::from_millis(*millis));
+            }
+            now += period;
+            link = peer.link(1, true, period, now);
+        }
+        link.is_some_and(|link| link.is_bad(period))
+    }
+
+    #[test]
+    fn stall_counts_only_after_another_delay() {
+        assert!(is_bad_after(&[1, 1, 1, 1, 200]));
+        assert!(!is_bad_after(&[1, 1, 1, 1, 1]));
+    }
 }

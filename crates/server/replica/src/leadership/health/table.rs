@@ -181,10 +181,11 @@ impl Table<'_> {
         Diagnosis { sick, better_leader }
     }
 
-    /// Whether the others that take themselves for well are a majority.
-    pub fn is_well_without(&self, id: u64) -> bool {
-        let is_well = |other: &u64| self.rows.get(other).is_some_and(|row| !row.is_sick);
-        self.others(id).filter(is_well).count() >= self.quorum()
+    /// Whether so many others report that they are sick that the rest are no majority. Silence does not count, because
+    /// a member with bad links often misses reports.
+    pub fn has_no_majority_without(&self, id: u64) -> bool {
+        let may_be_well = |other: &u64| self.rows.get(other).is_none_or(|row| !row.is_sick);
+        self.others(id).filter(may_be_well).count() < self.quorum()
     }
 
     fn sickness(&self, id: u64) -> Option<Sickness> {

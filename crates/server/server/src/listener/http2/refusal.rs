@@ -1,6 +1,6 @@
 //! Sends clients to other members while this one cannot serve them.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use http2::{Connection, ErrorCode, RequestHead};
 use tokio::sync::watch;
@@ -8,11 +8,20 @@ use tokio::sync::watch;
 pub const KEEP_ALIVE_PATH: &[u8] = b"/etcdserverpb.Lease/LeaseKeepAlive";
 const STATUS_PATH: &[u8] = b"/etcdserverpb.Maintenance/Status";
 
-/// How long a new connection waits if its calls would be refused. A client regards a server without a response to
-/// its preface as unavailable, so it uses its other endpoints meanwhile. The jitter keeps the delay from
-/// synchronizing with periodic pauses of this process, such as CPU throttling.
-pub(super) fn accept_delay() -> Duration {
-    Duration::from_millis(rand::random_range(250..750))
+/// Delays a new connection whose calls would be refused, by a quarter to three quarters of a second. A client regards a
+/// server without a response to its preface as unavailable, so it uses its other endpoints meanwhile.
+///
+/// If this process pauses again and again, the delay ends right after a pause. The client's first call is then refused
+/// before the next one, in which it would wait together with all that follow it.
+pub(super) async fn delay_connection() {
+    const STEP: Duration = Duration::from_millis(50);
+    for step in 1..=15 {
+        let began = Instant::now();
+        tokio::time::sleep(STEP).await;
+        if step >= 5 && began.elapsed() >= 2 * STEP {
+            return;
+        }
+    }
 }
 
 /// The gRPC calls that a member refuses.

@@ -68,7 +68,11 @@ async fn dial(state: &LinkState, kind: StreamKind) -> io::Result<Incoming> {
             let incarnation = header(response.headers(), INCARNATION_HEADER).unwrap_or_default();
             match state.shared.incarnations.register(state.peer_id, incarnation).await {
                 Err(error @ incarnations::Error::Mismatch { .. }) => Err(io::Error::other(error)),
-                Ok(()) | Err(_) => Ok(response.into_body()),
+                Err(error) => {
+                    tracing::warn!(peer = format!("{:x}", state.peer_id), "{error}");
+                    Ok(response.into_body())
+                }
+                Ok(()) => Ok(response.into_body()),
             }
         }
         StatusCode::GONE => {
