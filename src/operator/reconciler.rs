@@ -129,6 +129,12 @@ enum SpaceReport {
 
 /// Observes a cluster.
 pub async fn observe(observer: &mut impl Observer) -> Result<ClusterState, Error> {
+    let mut observed = observe_without_backups(observer).await?;
+    observer.add_backups(&mut observed)?;
+    Ok(observed)
+}
+
+async fn observe_without_backups(observer: &mut impl Observer) -> Result<ClusterState, Error> {
     let mut observed = observer.observe().await?;
     if observer.desired().is_external() {
         // Nothing that a previous cluster of this name has left belongs to it.
@@ -141,12 +147,9 @@ pub async fn observe(observer: &mut impl Observer) -> Result<ClusterState, Error
 /// Reconciles a cluster once. `memory` lasts between calls: it has the running data comparison, and what was already
 /// reported, so that events are not repeated.
 pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -> Result<Outcome, Error> {
-    let observed = observe_fully(runtime, memory).await?;
+    let mut observed = observe_with_memory(runtime, memory).await?;
     let (desired, now) = (runtime.observer().desired(), runtime.observer().now());
-    let mut plan = plan(&desired, &observed, now);
-    if let Some(migration) = &mut plan.status.migration {
-        forecast::describe_migration(migration, &desired, &observed, now);
-    }
+    let plan = plan_with_backups(runtime.observer(), &mut observed, now)?;
     // The plan is discarded if it is based on a stale cache, or if the cluster's turn to update or move members has
     // changed since. The cluster is then observed again at once.
     if !runtime.confirm(&plan).await? {
@@ -229,9 +232,22 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
     })
 }
 
-/// Like [`observe`], with what only the running operator knows.
-async fn observe_fully<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -> Result<ClusterState, Error> {
-    let mut observed = observe(runtime.observer_mut()).await?;
+/// Only the planner needs the backups, which take a kilobyte each in its form. They are dropped before the next request,
+/// because all clusters may wait for requests at the same time, as after the loss of a zone.
+fn plan_with_backups(observer: &impl Observer, observed: &mut ClusterState, now: Timestamp) -> Result<Plan, Error> {
+    let desired = observer.desired();
+    observer.add_backups(observed)?;
+    let mut plan = plan(&desired, observed, now);
+    if let Some(migration) = &mut plan.status.migration {
+        forecast::describe_migration(migration, &desired, observed, now);
+    }
+    (observed.backups, observed.stores) = Default::default();
+    Ok(plan)
+}
+
+/// Adds to an observation what only the running operator knows.
+async fn observe_with_memory<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -> Result<ClusterState, Error> {
+    let mut observed = observe_without_backups(runtime.observer_mut()).await?;
     runtime.record_observation(&mut observed).await?;
     for event in memory.limits.sync(runtime.observer(), &mut observed).await {
         runtime.emit(&event).await;

@@ -114,6 +114,9 @@ pub trait Observer: Send + Sync {
     /// Observes volumes, processes and members once.
     fn observe(&mut self) -> impl Future<Output = Result<ClusterState, Error>> + Send;
 
+    /// Adds the backups and their stores to an observation, without a request.
+    fn add_backups(&self, state: &mut ClusterState) -> Result<(), Error>;
+
     /// Connections to the members, shared with work in the background.
     fn connections(&self) -> Arc<Connections>;
 

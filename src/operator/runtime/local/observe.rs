@@ -7,7 +7,6 @@
 use super::presence::{self, Presence};
 use super::records::ProcessRecord;
 use super::{LocalObserver, arguments, journal, now, secure};
-use crate::api::convert;
 use crate::operator::reconciler::member_names::suffix;
 use crate::operator::reconciler::runtime::Error;
 use crate::operator::reconciler::{etcd, exit_log, running_settings};
@@ -87,12 +86,6 @@ impl LocalObserver {
                 data: Data::Unknown,
                 at: retired.at,
             })
-            .collect();
-
-        observed.stores = self.observe_stores()?;
-        observed.backups = super::backups::objects(&self.layout)?
-            .iter()
-            .filter_map(convert::run)
             .collect();
 
         // If the journal has no working settings yet, they are read from a member that serves with other settings than

@@ -179,6 +179,13 @@ impl Observer for LocalObserver {
         self.observe_cluster().await
     }
 
+    fn add_backups(&self, state: &mut ClusterState) -> Result<(), Error> {
+        let objects = backups::objects(&self.layout)?;
+        state.backups = objects.iter().filter_map(convert::run).collect();
+        state.stores = self.observe_stores()?;
+        Ok(())
+    }
+
     fn connections(&self) -> Arc<Connections> {
         Arc::clone(&self.connections)
     }

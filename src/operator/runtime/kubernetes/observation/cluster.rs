@@ -15,7 +15,6 @@ use super::chores::Chore;
 use super::observer::KubernetesObserver;
 use crate::api::convert;
 use crate::api::schedule::parse_rfc3339;
-use crate::api::summary::BackupView;
 use crate::operator::reconciler::runtime::Observer;
 use crate::operator::reconciler::{etcd, exit_log, running_settings};
 use crate::operator::runtime::kubernetes::failure::Failure;
@@ -113,19 +112,12 @@ impl KubernetesObserver {
             self.chores.push(Chore::ProbeNamespace);
         }
 
-        let own = self
-            .backups
-            .iter()
-            .filter(|backup| backup.cluster_name() == Some(&render.desired.name));
-        let backups = own.filter_map(|backup| backup.run()).collect();
         let mut state = ClusterState {
             members,
             retired: retired_volumes(&record, &claims),
             // The planner requires one name more than there are replicas.
             fresh_names: self.fresh_names(&claims, render.desired.replicas as usize + 1),
             journal: record.journal,
-            backups,
-            stores: self.observe_stores(),
             defrag_tick: convert::defrag_tick(&render.object.spec, at),
             problems,
             eligible_nodes,

@@ -212,6 +212,13 @@ impl Observer for KubernetesObserver {
         Ok(self.observe_cluster().await?)
     }
 
+    fn add_backups(&self, state: &mut ClusterState) -> Result<(), Error> {
+        let own = (self.backups.iter()).filter(|backup| backup.cluster_name() == Some(&self.render.desired.name));
+        state.backups = own.filter_map(|backup| backup.run()).collect();
+        state.stores = self.observe_stores();
+        Ok(())
+    }
+
     fn connections(&self) -> Arc<Connections> {
         Arc::clone(&self.connections)
     }
