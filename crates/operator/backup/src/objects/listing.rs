@@ -18,7 +18,7 @@ use crate::artifact::manifest::SUFFIX;
 use crate::catalog::{self, Contents, Replays, Thinning, Unreadable};
 use crate::storage::location::StoreLocation;
 use crate::storage::store::{self, ErrorCause, Store};
-use futures_util::StreamExt;
+use futures_util::{FutureExt, StreamExt, stream};
 use planner::Timestamp;
 use versions::{LongTimeline, TimelinePass};
 
@@ -91,19 +91,37 @@ impl Listing {
         Ok(listing)
     }
 
+    /// The pages of a listing arrive one after the other, so manifests are read in the meantime.
     async fn list(&mut self) -> Result<Thinning, Error> {
         let store = &self.location.store;
         let (mut keys, mut objects) = (Thinning::new(&self.contents, self.garbage_prefix.clone()), 0_u64);
-        let mut add = |key| {
-            keys.add(key);
-            objects += 1;
-            if objects.is_multiple_of(100_000) {
-                tracing::info!("listed {objects} objects");
-            }
+        let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
+        let list = async {
+            // Dropping it ends the reader's stream.
+            let sender = sender;
+            let mut add = |key: String| {
+                if let Some(artifact) = self.to_read_ahead(&key) {
+                    // The reader may have given up.
+                    let _ = sender.send(artifact);
+                }
+                keys.add(key);
+                objects += 1;
+                if objects.is_multiple_of(100_000) {
+                    tracing::info!("listed {objects} objects");
+                }
+            };
+            store.list_each(&self.prefix, &mut add).await
         };
-        store.list_each(&self.prefix, &mut add).await?;
+        let artifacts = stream::poll_fn(move |context| receiver.poll_recv(context));
+        let ((), manifests) = tokio::try_join!(biased; list, bulk::read_ahead(store, artifacts).map(Ok))?;
+
+        self.contents.manifests.extend(manifests);
         (self.incomplete, self.objects) = (None, objects);
         Ok(keys)
+    }
+
+    fn to_read_ahead(&self, key: &str) -> Option<String> {
+        unread_artifact(&self.contents, key).filter(|_| !self.is_sample)
     }
 
     /// Lists the store, and reads the manifests.
@@ -129,6 +147,10 @@ impl Listing {
             Store::Cloud(_) | Store::Directory(_) => Ok(Vec::new()),
         };
         keys.clone().finish(&mut self.contents);
+        let added = self.contents.keys.difference(&plain.keys);
+        let artifacts = Vec::from_iter(added.filter_map(|key| self.to_read_ahead(key)));
+        let manifests = bulk::read_ahead(&self.location.store, stream::iter(artifacts)).await;
+        self.contents.manifests.extend(manifests);
         self.read_manifests().await?;
 
         let listed = async { self.list_timelines(&timelines?, &mut keys).await }.await;
@@ -177,18 +199,11 @@ impl Listing {
             .unreadable
             .retain(|artifact, known| known.is_inaccessible && keys.contains(&format!("{artifact}{SUFFIX}")));
 
-        let mut reads = Vec::new();
-        for artifact in keys.iter().filter_map(|key| key.strip_suffix(SUFFIX)) {
-            if !contents.manifests.contains_key(artifact) && !contents.unreadable.contains_key(artifact) {
-                reads.push(artifact.to_owned());
-            }
-        }
+        let mut reads = Vec::from_iter(keys.iter().filter_map(|key| unread_artifact(contents, key)));
         if self.is_sample {
             self.skipped = bulk::thin_out(&mut reads);
         }
         let mut progress = bulk::Progress::new(reads.len());
-        bulk::read_ahead(store, &reads, &mut contents.manifests, &mut progress).await;
-        reads.retain(|artifact| !contents.manifests.contains_key(artifact));
 
         let read = |artifact: String| async move {
             let result = fetch::read_manifest(store, &artifact).await;
@@ -202,9 +217,7 @@ impl Listing {
             }
             (result, artifact, stored)
         };
-        let mut results = futures_util::stream::iter(reads)
-            .map(read)
-            .buffer_unordered(CONCURRENCY);
+        let mut results = stream::iter(reads).map(read).buffer_unordered(CONCURRENCY);
 
         let (mut failure, mut absent) = (None, Vec::new());
         while let Some((result, artifact, stored)) = results.next().await {
@@ -283,4 +296,11 @@ impl Listing {
         self.contents.defects.insert(key.to_owned(), error.to_string());
         Ok(())
     }
+}
+
+/// The key of the artifact, if `key` is that of a manifest which has not been read.
+fn unread_artifact(contents: &Contents, key: &str) -> Option<String> {
+    let artifact = key.strip_suffix(SUFFIX)?;
+    let is_known = contents.manifests.contains_key(artifact) || contents.unreadable.contains_key(artifact);
+    (!is_known).then(|| artifact.to_owned())
 }

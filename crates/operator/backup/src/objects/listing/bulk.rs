@@ -7,12 +7,13 @@ use super::CONCURRENCY;
 use crate::objects::fetch;
 use crate::storage::store::ErrorCause;
 use crate::{Manifest, Store};
-use futures_util::StreamExt;
+use futures_util::stream::{FuturesUnordered, Stream, StreamExt};
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 /// As many manifests are requested at once that this many round trips read all.
-const ROUNDS: usize = 32;
+const ROUNDS: usize = 8;
 /// At 50 ms for a request, this stays below the 5,500 reads a second that S3 allows for a prefix.
 const CONCURRENCY_MAX: usize = 256;
 /// The store counts as overloaded after this many temporary failures.
@@ -53,22 +54,34 @@ pub(super) fn trimmed(manifest: Manifest) -> Manifest {
     }
 }
 
-/// Adds the manifests of `artifacts` to `found`, if they are many, and as long as the store keeps up.
-pub(super) async fn read_ahead(
-    store: &Store,
-    artifacts: &[String],
-    found: &mut BTreeMap<String, Manifest>,
-    progress: &mut Progress,
-) {
-    let concurrency = (artifacts.len() / ROUNDS).min(CONCURRENCY_MAX);
-    if concurrency <= CONCURRENCY || matches!(store, Store::Directory(_)) {
-        return;
+/// Reads the manifests of `artifacts` while more of them arrive, if they are many, and as long as the store keeps up.
+pub(super) async fn read_ahead(store: &Store, artifacts: impl Stream<Item = String>) -> BTreeMap<String, Manifest> {
+    let (mut found, mut progress, mut failures) = (BTreeMap::new(), Progress::new(0), 0);
+    if matches!(store, Store::Directory(_)) {
+        return found;
     }
 
-    let read = |index: usize| fetch::read_manifest(store, &artifacts[index]);
-    let reads = futures_util::stream::iter(0..artifacts.len()).map(read);
-    let (mut results, mut failures) = (reads.buffer_unordered(concurrency), 0);
-    while let Some(result) = results.next().await {
+    let read = |artifact: String| async move { fetch::read_manifest(store, &artifact).await };
+    let (mut artifacts, mut waiting, mut reads) = (pin!(artifacts.fuse()), Vec::new(), FuturesUnordered::new());
+    loop {
+        let concurrency = (progress.total / ROUNDS).min(CONCURRENCY_MAX);
+        while concurrency > CONCURRENCY
+            && reads.len() < concurrency
+            && let Some(artifact) = waiting.pop()
+        {
+            reads.push(read(artifact));
+        }
+
+        let result = tokio::select! {
+            biased;
+            Some(artifact) = artifacts.next() => {
+                waiting.push(artifact);
+                progress.total += 1;
+                continue;
+            }
+            Some(result) = reads.next() => result,
+            else => return found,
+        };
         match result {
             Ok(manifest) => {
                 found.insert(manifest.artifact.clone(), trimmed(manifest));
@@ -79,7 +92,7 @@ pub(super) async fn read_ahead(
                 failures += 1;
                 if failures >= FAILURES_MAX || error.cause() == Some(ErrorCause::Stalled) {
                     tracing::info!(%error, "reading fewer manifests at a time");
-                    return;
+                    return found;
                 }
             }
         }
