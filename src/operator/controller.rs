@@ -41,7 +41,7 @@ use crate::system::kube_client;
 use crate::system::proxy::Proxies;
 use anyhow::{Context as _, bail};
 use clap::Args;
-use guard::{Guard, InFlight};
+use guard::Guard;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::apimachinery::pkg::version::Info;
 use kube::{Api, Client};
@@ -128,9 +128,6 @@ pub struct Clients {
     /// For all other work on clusters.
     pub routine: Client,
     pub backups: Client,
-    /// The requests of `routine` and of `backups` that have no response yet.
-    routine_requests: InFlight,
-    backup_requests: InFlight,
 }
 
 /// Shared by all workers.
@@ -154,6 +151,7 @@ impl Context {
         options: &Options,
         environment: &Arc<dyn Environment>,
         clients: Clients,
+        turns: Turns,
         metrics: Arc<Metrics>,
         identity: &str,
         namespace: &str,
@@ -185,12 +183,12 @@ impl Context {
         };
 
         Context {
-            turns: Turns::new(clients.routine_requests.clone()),
+            clients,
+            turns,
             runtime,
             clusters,
             backups: kubernetes::backups::cache(),
-            backup_workers: backups::Shared::new(options.max_concurrent_backups, clients.backup_requests.clone()),
-            clients,
+            backup_workers: backups::Shared::new(options.max_concurrent_backups),
             metrics,
             resync: Duration::from_secs(options.resync_seconds),
             watchdog: Watchdog::default(),
@@ -269,18 +267,18 @@ pub async fn run_in(
     // Each client has its own limit on concurrent requests, so that repairs do not queue behind other work.
     let guarded = |gate: Gate| connect(Guard::new(gate, Arc::clone(&metrics)));
     let client = guarded(gate.clone())?;
-    let [routine, backups] = [(); 2].map(|()| Guard::new(gate.clone(), Arc::clone(&metrics)));
+    let routine = Guard::new(gate.clone(), Arc::clone(&metrics));
+    let turns = Turns::new(routine.in_flight.clone());
     let clients = Clients {
-        routine_requests: routine.in_flight.clone(),
-        backup_requests: backups.in_flight.clone(),
         urgent: client.clone(),
         routine: connect(routine)?,
-        backups: connect(backups)?,
+        backups: guarded(gate.clone())?,
     };
     let context = Arc::new(Context::new(
         &options,
         &environment,
         clients,
+        turns,
         Arc::clone(&metrics),
         &identity,
         &namespace,

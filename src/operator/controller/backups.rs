@@ -10,8 +10,6 @@
 mod queue;
 
 use super::Context;
-use super::guard::InFlight;
-use super::turns::{Turn, Turns};
 use super::workers::{Queued, Requeue, WakeReason, Work};
 use crate::api::etcd_backup::BackupPhase;
 use crate::api::schedule::Schedule;
@@ -48,18 +46,14 @@ pub struct Shared {
     queue: Queue,
     /// Limits the pods of requested checks: one command can request them for all backups.
     checks: Semaphore,
-    /// A policy holds all of its backups in the planner's form while it is reconciled. All policies are due together at
-    /// the operator's start, and many at each full hour.
-    policies: Turns,
     memory: kubernetes::backups::Memory,
 }
 
 impl Shared {
-    pub fn new(max_concurrent_backups: usize, requests: InFlight) -> Shared {
+    pub fn new(max_concurrent_backups: usize) -> Shared {
         Shared {
             queue: Queue::new(max_concurrent_backups),
             checks: Semaphore::new(4),
-            policies: Turns::new(requests),
             memory: kubernetes::backups::Memory::default(),
         }
     }
@@ -112,13 +106,6 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue, mut s
             Queued::Shutdown => return,
         }
 
-        let is_policy = || (context.backups.get(&key)).is_some_and(|entry| entry.as_policy().is_some());
-        let turn = match requeue.queue(context.backup_workers.policies.next(), is_policy).await {
-            Queued::Admitted(turn) => Some(turn),
-            Queued::Exempt => None,
-            Queued::Shutdown => return,
-        };
-
         let cached = match context.backups.get(&key).as_deref() {
             Some(Entry::Whole(object)) => Some(Arc::clone(object)),
             // After a failure, the next sweep starts another worker.
@@ -129,7 +116,7 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue, mut s
             Some(_) | None => None,
         };
         let Some(cached) = cached else { return };
-        let result = Turn::run(turn, Box::pin(pass.reconcile(&cached, &mut permit))).await;
+        let result = Box::pin(pass.reconcile(&cached, &mut permit)).await;
 
         // `activity` is `None` if this pass has learned nothing about the pod. If an error is the reason, a job that
         // was active is assumed to continue while its pod exists.

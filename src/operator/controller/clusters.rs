@@ -9,7 +9,6 @@
 //!    take turns.
 
 use super::Context;
-use super::turns::Turn;
 use super::watches::Change;
 use super::workers::{Queued, Requeue, WakeReason, Work};
 use crate::api::events::EventReason;
@@ -97,7 +96,10 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue) {
             RECONCILE_TIMEOUT,
             current.reconcile(&context, Arc::clone(&object)),
         ));
-        let result = Turn::run(turn, work).await;
+        let result = match turn {
+            Some(turn) => turn.run(work).await,
+            None => work.await,
+        };
         let result = result.unwrap_or_else(|_| Err(anyhow::anyhow!("timed out after {RECONCILE_TIMEOUT:?}")));
         drop(handle);
 

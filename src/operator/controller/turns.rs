@@ -1,5 +1,5 @@
 //! Lets routine reconciliations take turns, so that they leave CPU time and API capacity to repairs, which never wait
-//! here. Backup policies have turns of their own.
+//! here.
 //!
 //! Invariants:
 //! 1. Turns are given in the order in which they were requested.
@@ -22,13 +22,13 @@ const BACKLOG: usize = TURNS / 2;
 #[derive(Debug)]
 pub struct Turns {
     free: Semaphore,
-    /// The requests of those who take these turns.
+    /// The requests of routine reconciliations.
     requests: InFlight,
 }
 
 #[derive(Debug)]
 pub struct Turn<'a> {
-    _permit: Option<SemaphorePermit<'a>>,
+    permit: Option<SemaphorePermit<'a>>,
     requests: &'a InFlight,
 }
 
@@ -42,22 +42,24 @@ impl Turns {
 
     pub async fn next(&self) -> Turn<'_> {
         Turn {
-            _permit: self.free.acquire().await.ok(),
+            permit: self.free.acquire().await.ok(),
             requests: &self.requests,
         }
     }
 }
 
 impl Turn<'_> {
-    /// Runs `work` to its end. Work that is exempt has no turn.
-    pub async fn run<F: Future + Unpin>(mut turn: Option<Self>, mut work: F) -> F::Output {
-        while turn.is_some() {
+    /// Runs `work` to its end.
+    pub async fn run<F: Future + Unpin>(self, mut work: F) -> F::Output {
+        loop {
             if let Ok(done) = clock::timeout(TURN_MAX, &mut work).await {
                 return done;
             }
-            turn.take_if(|turn| turn.requests.count() < BACKLOG);
+            if self.requests.count() < BACKLOG {
+                drop(self.permit);
+                return work.await;
+            }
         }
-        work.await
     }
 }
 
@@ -71,7 +73,7 @@ mod tests {
         let (clock, _installed) = clock::Manual::install();
         let requests = InFlight::default();
         let turns = Turns::new(requests.clone());
-        let hanging = || Box::pin(Turn::run(turns.next().now_or_never(), std::future::pending::<()>()));
+        let hanging = || Box::pin(turns.next().now_or_never().unwrap().run(std::future::pending::<()>()));
         let mut running: Vec<_> = (0..TURNS).map(|_| hanging()).collect();
         assert!((&mut running[0]).now_or_never().is_none());
         let backlog: Vec<_> = (0..BACKLOG).map(|_| requests.start()).collect();
