@@ -30,12 +30,12 @@ use crate::api::schedule::rfc3339;
 use crate::api::status::ConditionReason;
 use crate::api::status::ConditionStatus;
 use crate::api::status::ConditionType;
-use crate::api::summary::{Entry, Summary};
+use crate::api::summary::{BackupView, Entry, Summary};
 use crate::api::{EtcdBackup, convert, decode};
 use crate::backup::continuous::report::{Known, NoReport, Report};
 use crate::backup::jobs::batch::Batch;
 use crate::backup::jobs::run::Outcome;
-use crate::planner::backup::Request;
+use crate::planner::backup::{Request, Run};
 use crate::planner::{ClusterId, Timestamp};
 pub use inputs::JobInputs;
 use lifecycle::Next;
@@ -401,6 +401,12 @@ pub fn earlier_search(runtime: &impl BackupRuntime, backup: &EtcdBackup, cluster
         && newest.series.cluster_id == Some(cluster_id)
         && newest.series.spec.destination.is_same_place(&backup.spec.destination);
     is_comparable.then(|| newest.series.predecessor.clone().unwrap_or_default())
+}
+
+/// The backups that are not being pruned, in the planner's form, which is as large as the cache. Don't keep it during
+/// a request: all policies are reconciled together at the operator's start.
+fn runs(children: &[Arc<Entry>]) -> Vec<Run> {
+    children.iter().filter_map(|child| child.run()).collect()
 }
 
 /// Publishes that a backup waits for others, unless its status already reports a problem.

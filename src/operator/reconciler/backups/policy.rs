@@ -49,7 +49,7 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
     let (next_report, event) = if facts.is_deleting() && !saves_last_writes {
         (None, None)
     } else {
-        recorder::reconcile(runtime, object, &policy, &facts.runs, &mut status).await?
+        recorder::reconcile(runtime, object, &policy, &children, &mut status).await?
     };
     // The backup is created after pruning and the recorder, so that a quota that rejects it stops neither.
     if let Some(request) = facts.next_backup(&status) {

@@ -11,7 +11,7 @@
 //!   or because its node has failed.
 
 use super::lifecycle::set_condition;
-use super::{Admission, Attempt, BackupRuntime, JobState, Purpose};
+use super::{Admission, Attempt, BackupRuntime, JobState, Purpose, runs};
 use crate::api::continuous::ArchiveStatus;
 use crate::api::etcd_backup::{CHECK, EtcdBackupStatus};
 use crate::api::events::EventReason;
@@ -19,14 +19,15 @@ use crate::api::schedule::parse_rfc3339;
 use crate::api::status::ConditionReason;
 use crate::api::status::ConditionStatus;
 use crate::api::status::ConditionType;
-use crate::api::summary::BackupView;
+use crate::api::summary::{BackupView, Entry};
 use crate::api::{EtcdBackup, convert};
 use crate::backup::continuous::report::{Known, Report};
 use crate::operator::reconciler::runtime::{Error, Event};
 use crate::planner::Timestamp;
-use crate::planner::backup::{Phase, Policy, Run};
+use crate::planner::backup::{Phase, Policy};
 use crate::planner::continuous::extra_snapshot;
 use crate::planner::resources::short_hash;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A recorder with a new problem is queried this many times as often, for this long.
@@ -44,13 +45,13 @@ enum Response {
     Blocked(String),
 }
 
-/// Runs or stops the recorder as `policy` requires, and copies its report into `status`. `runs` are the policy's
+/// Runs or stops the recorder as `policy` requires, and copies its report into `status`. `children` are the policy's
 /// backups. Returns when to call this again, and the event for a new gap in the archive or a new failure.
 pub(super) async fn reconcile<R: BackupRuntime>(
     runtime: &R,
     object: &EtcdBackup,
     policy: &Policy,
-    runs: &[Run],
+    children: &[Arc<Entry>],
     status: &mut EtcdBackupStatus,
 ) -> Result<(Option<Duration>, Option<Event>), Error> {
     let (before, now) = (object.condition(ConditionType::Archiving), runtime.now());
@@ -91,7 +92,7 @@ pub(super) async fn reconcile<R: BackupRuntime>(
         return Ok((Some(interval - age), None));
     }
 
-    let (value, (reason, message)) = match query(runtime, object, runs).await? {
+    let (value, (reason, message)) = match query(runtime, object, children).await? {
         Response::Blocked(why) => (ConditionStatus::Unknown, (ConditionReason::PodBlocked.to_string(), why)),
         Response::Missing(why) => (ConditionStatus::Unknown, (ConditionReason::NoReport.to_string(), why)),
         Response::Report(report) => {
@@ -101,9 +102,10 @@ pub(super) async fn reconcile<R: BackupRuntime>(
                 .inputs(object)
                 .filter(|inputs| inputs.restored.is_some())
                 .and_then(|inputs| inputs.cluster_id);
-            if let Some(request) = extra_snapshot(policy, runs, restored, now)
-                && report.needs_snapshot
-            {
+            let request = report
+                .needs_snapshot
+                .then(|| extra_snapshot(policy, &runs(children), restored, now));
+            if let Some(request) = request.flatten() {
                 runtime.create(object, &request).await?;
             }
 
@@ -229,7 +231,7 @@ fn access(input_hash: &str) -> Option<&str> {
 }
 
 /// Starts or replaces the recorder if necessary. Returns its report, or why there is none.
-async fn query<R: BackupRuntime>(runtime: &R, object: &EtcdBackup, runs: &[Run]) -> Result<Response, Error> {
+async fn query<R: BackupRuntime>(runtime: &R, object: &EtcdBackup, children: &[Arc<Entry>]) -> Result<Response, Error> {
     let spec = &object.spec;
     let store = serde_json::to_string(&(&spec.destination, &spec.pod_template)).unwrap_or_default();
     let settings = format!(
@@ -272,7 +274,7 @@ async fn query<R: BackupRuntime>(runtime: &R, object: &EtcdBackup, runs: &[Run])
             outcome.error().unwrap_or("the recorder was stopped")
         ),
         JobState::Running | JobState::Verifying if !job.terminating => {
-            let report = runtime.report(object, known(runtime, object, runs)).await;
+            let report = runtime.report(object, known(runtime, object, children)).await;
             // The Secrets may be deleted together with the cluster, so that no other recorder could start.
             if job.attempt.input_hash == input_hash || is_cluster_deleting(runtime, object) {
                 return Ok(report
@@ -330,7 +332,7 @@ fn postponed(mut report: Report) -> Response {
 }
 
 /// What the operator tells a recorder, which cannot read Kubernetes itself.
-fn known(runtime: &impl BackupRuntime, object: &EtcdBackup, runs: &[Run]) -> Known {
+fn known(runtime: &impl BackupRuntime, object: &EtcdBackup, children: &[Arc<Entry>]) -> Known {
     let inputs = runtime.inputs(object).unwrap_or_default();
     let identity = inputs.identity().filter(|identity| identity.uid.is_some());
     // While any member is open to clients, the Service leads to it.
@@ -340,15 +342,15 @@ fn known(runtime: &impl BackupRuntime, object: &EtcdBackup, runs: &[Run]) -> Kno
         verify_interval: convert::verify_interval(object).unwrap_or_default(),
         time: Some(runtime.now()),
         identity,
-        version: hash_of_completed(runs),
+        version: hash_of_completed(children),
         unusable: unusable_in_destination(runtime, object),
     }
 }
 
 /// Changes whenever a backup is completed or deleted.
-fn hash_of_completed(runs: &[Run]) -> String {
-    let completed = runs.iter().filter(|run| run.phase == Phase::Completed);
-    short_hash(&Vec::from_iter(completed.map(|run| run.name.as_str())).join(","))
+fn hash_of_completed(children: &[Arc<Entry>]) -> String {
+    let completed = (children.iter()).filter(|child| matches!(child.progress(), Some((Phase::Completed, _))));
+    short_hash(&Vec::from_iter(completed.map(|child| child.backup_name())).join(","))
 }
 
 /// The names of the unusable backups in the policy's current destination. If a backup in a previous destination is

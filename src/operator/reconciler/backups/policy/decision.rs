@@ -18,9 +18,11 @@ use crate::api::summary::{BackupView, Entry};
 use crate::api::{EtcdBackup, convert, decode};
 use crate::operator::reconciler::backups::lifecycle::set_condition;
 use crate::operator::reconciler::backups::recorder::overdue_report;
-use crate::operator::reconciler::backups::{Admission, JobInputs, Obstacle, REQUEUE_REJECTED, REQUEUE_WAITING, RESYNC};
+use crate::operator::reconciler::backups::{
+    Admission, JobInputs, Obstacle, REQUEUE_REJECTED, REQUEUE_WAITING, RESYNC, runs,
+};
 use crate::planner::Timestamp;
-use crate::planner::backup::{self, Due, Phase, Policy, Request, Run, ScheduleState};
+use crate::planner::backup::{self, Due, Phase, Policy, Request, ScheduleState};
 use crate::planner::continuous::extra_snapshot;
 use crate::planner::resources::short_hash;
 use std::sync::Arc;
@@ -35,8 +37,6 @@ pub(super) struct Facts<'a> {
     object: &'a EtcdBackup,
     policy: &'a Policy,
     children: &'a [Arc<Entry>],
-    /// The children that are not being pruned.
-    pub runs: Vec<Run>,
     inputs: JobInputs,
     obstacle: Option<Obstacle>,
     due: Due,
@@ -52,18 +52,21 @@ impl<'a> Facts<'a> {
         obstacle: Option<Obstacle>,
         now: Timestamp,
     ) -> Facts<'a> {
-        let runs: Vec<Run> = children.iter().filter_map(|child| child.run()).collect();
-        let due = backup::plan(policy, &runs, inputs.created, now);
+        let due = backup::plan(policy, &runs(children), inputs.created, now);
         Facts {
             object,
             policy,
             children,
-            runs,
             inputs,
             obstacle,
             due,
             now,
         }
+    }
+
+    /// The phase and the scheduled time of each child that is not being pruned.
+    fn progress(&self) -> impl Iterator<Item = (Phase, Timestamp)> {
+        self.children.iter().filter_map(|child| child.progress())
     }
 
     pub fn is_deleting(&self) -> bool {
@@ -90,7 +93,7 @@ impl<'a> Facts<'a> {
 
     fn catch_up(&self, status: &EtcdBackupStatus) -> Option<Request> {
         let is_outdated = || lacks_current_backup(self.object, self.children, &self.inputs);
-        let has_none = self.runs.iter().all(|run| run.phase != Phase::Completed);
+        let has_none = self.progress().all(|(phase, _)| phase != Phase::Completed);
         let is_due = match self.policy.continuous {
             None => is_outdated(),
             // A recorder requests its snapshots in its reports. Without a snapshot, its archive cannot be restored.
@@ -102,13 +105,13 @@ impl<'a> Facts<'a> {
         if !is_due || self.policy.suspended {
             return None;
         }
-        extra_snapshot(self.policy, &self.runs, self.inputs.cluster_id, self.now)
+        extra_snapshot(self.policy, &runs(self.children), self.inputs.cluster_id, self.now)
     }
 
     /// The backup whose job should be tried without being started.
     pub fn trial(&self, status: &EtcdBackupStatus) -> Option<EtcdBackup> {
         let is_active = !self.policy.suspended && !self.is_deleting();
-        let is_idle = self.runs.iter().all(|run| !run.phase.open());
+        let is_idle = self.progress().all(|(phase, _)| !phase.open());
         let seems_ready = self.obstacle.is_none() && self.problem(status).is_none();
         self.untried_backup().filter(|_| is_active && is_idle && seems_ready)
     }
@@ -189,8 +192,9 @@ impl<'a> Facts<'a> {
     }
 
     fn note_schedule(&self, status: &mut EtcdBackupStatus) {
-        let newest = self.runs.iter().max_by_key(|run| run.scheduled);
-        let completed = self.runs.iter().filter(|run| run.phase == Phase::Completed);
+        let runs = runs(self.children);
+        let newest = runs.iter().max_by_key(|run| run.scheduled);
+        let completed = runs.iter().filter(|run| run.phase == Phase::Completed);
         let completed = completed.filter_map(|run| run.completed).max();
         status.last_schedule_time = newest
             .map(|run| rfc3339(run.scheduled))
