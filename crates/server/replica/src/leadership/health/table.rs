@@ -198,10 +198,13 @@ impl Table<'_> {
             (better.count() >= self.quorum()).then(|| Duration::from_micros(own))
         };
 
+        // If most of the leader's links are bad or full, it is chance which follower gets the entries last.
+        let lag = || outlier(|row| row.lag, self.period).filter(|_| !self.lacks_quorum(row.leader));
+
         // Pauses also slow a member's links and its disk, and bad links make it lag.
         (outlier(|row| row.pause, delay).map(Sickness::Pauses))
             .or_else(|| self.sickness_of_links(id, row))
-            .or_else(|| outlier(|row| row.lag, self.period).map(Sickness::Lag))
+            .or_else(|| lag().map(Sickness::Lag))
             .or_else(|| outlier(|row| row.sync, delay).map(Sickness::Disk))
     }
 
@@ -216,9 +219,8 @@ impl Table<'_> {
 
         if row.leader == id {
             let mut bad: Vec<Link> = self.bad_links(id).collect();
-            let lacks_quorum = self.voters.len() - bad.len() < self.quorum();
             bad.sort_by_key(|link| (link.is_lost, link.longest));
-            (lacks_quorum && self.others(id).any(works_without)).then(|| describe(bad[0]))
+            (self.lacks_quorum(id) && self.others(id).any(works_without)).then(|| describe(bad[0]))
         } else if row.leader != raft::NONE {
             let link = self.sick_link(row.leader, id);
             link.filter(|_| works_without(row.leader)).map(describe)
@@ -277,6 +279,11 @@ impl Table<'_> {
     fn bad_links(&self, id: u64) -> impl Iterator<Item = Link> {
         let links = self.others(id).filter_map(move |other| self.link(id, other));
         links.filter(|link| link.is_bad(self.period))
+    }
+
+    /// Whether this leader needs a bad link for each commit.
+    fn lacks_quorum(&self, leader: u64) -> bool {
+        self.voters.len() - self.bad_links(leader).count() < self.quorum()
     }
 
     fn others(&self, id: u64) -> impl Iterator<Item = u64> {
@@ -407,6 +414,7 @@ mod tests {
             (3, "slow:23=200", ""),
             // Under load, no member is sick. `pauses` lets the leadership move only once.
             (3, "slow:12=110 slow:13=60", "3 leads, CommitsFaster"),
+            (3, "slow:**=300 lag:2=2000", ""),
             (3, "lost:2* unheard:2", ""),
             (3, "leaderless:*", ""),
         ]);
