@@ -232,7 +232,7 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
     })
 }
 
-/// Only the planner needs the backups, which take a kilobyte each in its form. They are dropped before the next request,
+/// Only the planner needs the backups, which take much memory in its form. They are dropped before the next request,
 /// because all clusters may wait for requests at the same time, as after the loss of a zone.
 fn plan_with_backups(observer: &impl Observer, observed: &mut ClusterState, now: Timestamp) -> Result<Plan, Error> {
     let desired = observer.desired();

@@ -111,7 +111,7 @@ pub trait Observer: Send + Sync {
     /// What the cluster is reconciled to.
     fn desired(&self) -> Arc<ClusterSpec>;
 
-    /// Observes volumes, processes and members once.
+    /// Observes volumes, processes and members once. A plan also needs [`Observer::add_backups`].
     fn observe(&mut self) -> impl Future<Output = Result<ClusterState, Error>> + Send;
 
     /// Adds the backups and their stores to an observation, without a request.

@@ -15,11 +15,11 @@ pub const SAVED_OPERATIONS: u64 = 2;
 pub const BURST_OPERATIONS: u64 = 64;
 /// For how long a piece of work may delay the log.
 pub const DELAY: Duration = Duration::from_millis(10);
-/// A disk is slow if a piece takes longer to read. The margin over `DELAY` is for a busy CPU, which delays reads too.
-const SLOW_READ: Duration = Duration::from_millis(12);
 /// The same for work that falls behind. `DELAY` doubles for each [`BACKLOG_STEP_BYTES`] of changes that wait.
 pub const DELAY_MAX: Duration = Duration::from_millis(250);
 pub const BACKLOG_STEP_BYTES: usize = 3 << 20;
+/// A disk is slow if a piece takes longer to read. The margin over `DELAY` is for a busy CPU, which delays reads too.
+const SLOW_READ: Duration = Duration::from_millis(12);
 /// Work that can wait gets one part in so many: of a piece, and of a slow disk's time.
 pub const SHARE: u32 = 5;
 /// A link is slow if it carries less than a follower applies. It is judged once the sender has waited this long.
